@@ -10,7 +10,8 @@ import resource
 import shlex
 import subprocess
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -20,6 +21,7 @@ from experiments.claims.evidence import EVIDENCE
 from experiments.claims.page import FOUND, PAGE, page
 from experiments.configs.recipes import FASHION_MNIST
 from jaxdist import files
+from jaxdist.training import record
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -41,30 +43,34 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def run(name: str, folder: Path, data: str) -> None:
-    """Runs a command, unless it ends with an error, and keeps its numbers."""
-    spent = lambda: sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    before = None if folder.exists() else spent()
-    for command in EVIDENCE[name].command.replace("FOLDER", data).split(" && "):
-        words = [sys.executable, "-m", *shlex.split(command), "--workdir", str(folder)]
-        subprocess.run(words, check=True)
-    keep(name, folder, None if before is None else round(spent() - before))
+    """Runs a command, unless it ends with an error, and keeps its numbers.
 
-
-def keep(name: str, folder: Path, seconds: float | None) -> None:
-    """Keeps the numbers of what was run in a folder.
-
-    Args:
-        name: what was run.
-        folder: where.
-        seconds: of CPU time that it took; None if it had begun before.
+    Its seconds are added to those of earlier attempts in the folder, whose work it goes on with.
     """
+    cpu = lambda: sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    now = lambda: np.array([time.monotonic(), cpu()])
+    file = folder / "seconds.json"
+    began = now() - (record.read_json(file) or 0)
+    try:
+        for command in EVIDENCE[name].command.split(" && "):
+            words = [word.replace("FOLDER", data) for word in shlex.split(command)]
+            subprocess.run([sys.executable, "-m", *words, "--workdir", str(folder)], check=True)
+    finally:
+        seconds = [round(each) for each in now() - began]
+        if folder.exists():
+            files.write_atomically(file, json.dumps(seconds))
+    keep(name, folder, dict(zip(("wall", "cpu"), seconds, strict=True)))
+
+
+def keep(name: str, folder: Path, seconds: Mapping[str, int]) -> None:
+    """Keeps the numbers of what was run in a folder, and how long it took."""
     rounded = lambda values: [float(f"{value:.5g}") for value in np.asarray(values, float)]
     rows = (
         f"{json.dumps(row)}: {json.dumps({name: rounded(of) for name, of in measures.items()})}"
         for row, measures in EVIDENCE[name].read(folder).items()
     )
     numbers = ",\n".join(rows)  # a row a line
-    text = f'{{"cpu_seconds": {json.dumps(seconds)}, "numbers": {{\n{numbers}\n}}}}\n'
+    text = f'{{"seconds": {json.dumps(seconds)}, "numbers": {{\n{numbers}\n}}}}\n'
     files.write_atomically(FOUND / f"{name}.json", text)
 
 

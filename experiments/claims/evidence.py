@@ -45,7 +45,7 @@ def _grid(grid: str, settings: list[str], config: str, earlier: str = "") -> Evi
 
 def _rules(more: str, data: str) -> Evidence:
     names = "average_gradients local_sgd easgd lsgd mgrawa lgrawa dpsgd matcha al_dsgd"
-    command = f"experiments.sweep --configs digits --rule {names} --seeds 0 1 2{more}"
+    command = f"experiments.sweep --configs digits --rule {names} --seeds 0 1 2 3 4{more}"
     tuned = "nothing: the defaults, and the periods of `--config digits`"
     return Evidence(command, read.sweep, data, tuned)
 
@@ -142,7 +142,7 @@ EVIDENCE = {
         "drawn tasks",
     ),
     "fedcurv": Evidence(
-        "experiments.studies.fedcurv.run --epochs 1 5 --seeds 0 1 2 --strengths 0.1 1 "
+        "experiments.studies.fedcurv.run --epochs 1 5 --seeds 0 1 2 3 4 --strengths 0.1 1 "
         "--data FOLDER",
         read.runs("fedcurv.json"),
         "Fashion-MNIST, 100 clients with about two classes each",
