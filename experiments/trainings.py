@@ -1,9 +1,8 @@
 """Whole trainings as programs, which runs of all rates and seeds share."""
 
 import dataclasses
-import itertools
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -20,7 +19,21 @@ from jaxdist.training.step import worker_step
 from jaxdist.training.ways import EveryStep
 from jaxdist.trees import vary
 
-Learn = Callable[[Run, float], Any]
+
+class Learned(NamedTuple):
+    """What the workers have at P points of a training, as arrays `[W, P, ...]`.
+
+    Attributes:
+        models: parameters and other variables.
+        metrics: what the rule reports of its last sync.
+    """
+
+    models: Any
+    metrics: dict[str, jax.Array]
+
+
+Learn = Callable[..., Learned]
+"""`learn(run, rate, change=None)`; `change` makes other batches of the examples `[W, steps, B]`."""
 
 
 def make_learn(run: Run, config: Config, points: int = 10) -> Learn:
@@ -32,16 +45,15 @@ def make_learn(run: Run, config: Config, points: int = 10) -> Learn:
         points: P, equal parts of a training, at whose ends the models are kept.
 
     Returns:
-        `learn(run, rate) -> models`: parameters and other variables of the workers, `[W, P, ...]`,
-        for a run of another seed and any learning rate.
+        The training, for a run of any seed and any learning rate.
 
     Raises:
-        ValueError: for a run that does not advance step by step, or has bad workers.
+        ValueError: for a run that does not advance step by step, or whose workers send lies.
     """
-    if not isinstance(run.way, EveryStep) or config.attack.factory != "none":
+    if not isinstance(run.way, EveryStep) or config.attack.factory not in ("none", "label_flip"):
         raise ValueError(
-            f"way={run.way}, attack={config.attack.factory!r}: allowed are EveryStep() and 'none'; "
-            f"experiments.sweep trains all others"
+            f"way={run.way}, attack={config.attack.factory!r}: allowed are EveryStep() and 'none' "
+            f"or 'label_flip'; experiments.sweep trains all others"
         )
     axis, steps = run.workers.axis, run.steps // points * points
     per_epoch = run.sampler.steps_per_epoch
@@ -65,25 +77,28 @@ def make_learn(run: Run, config: Config, points: int = 10) -> Learn:
 
         def part(carry, rows):
             carry, _ = lax.scan(advance, carry, rows)
-            return carry, carry[1][:2]
+            return carry, Learned(carry[1][:2], rules.metrics(carry[1][2]))
 
         first, key = jax.random.split(key)
         params, state = run.task.init(first)
         own = vary((params, state, tx.init(params), jnp.int32(0)), rows)
-        _, models = lax.scan(part, (jnp.int32(0), own), rows)
-        return (), models
+        _, learned = lax.scan(part, (jnp.int32(0), own), rows)
+        return (), learned
 
     program = run.workers.spmd(one_worker)
 
-    def learn(run: Run, rate: float) -> Any:
-        num, samplers = run.workers.num, [run.sampler]
-        if run.probe_period is not None:  # a probe at every step: the rule looks at some
-            samplers.append(run.probe_sampler)
-        taken = itertools.product(range(num), range(steps))
-        rows = np.array([[of.indices(*at) for of in samplers] for at in taken])
+    def learn(run: Run, rate: float, change: Callable | None = None) -> Learned:
+        num, period = run.workers.num, run.probe_period
+        drawn = lambda of, at: np.array([[of.indices(w, t) for t in at] for w in range(num)])
+        batches = drawn(run.sampler, range(steps))
+        rows = [change(batches) if change else batches]
+        if period is not None:  # each step has the probe of the next sync, which looks at it
+            syncs = range(period - 1, steps + period, period)
+            rows.append(drawn(run.probe_sampler, syncs).repeat(period, 1)[:, :steps])
+        rows = np.stack(rows, 2)
         examples = run.dataset.train[np.arange(len(run.dataset.train))]
         shared = jnp.float32(rate), jax.random.key(run.seed), examples
-        return program(shared, rows.reshape(num, points, -1, *rows.shape[1:]))[1]
+        return program(shared, rows.reshape(num, points, -1, *rows.shape[2:]))[1]
 
     return learn
 
@@ -93,14 +108,13 @@ def make_judge(task: Task) -> Callable[[Any, Any], tuple[jax.Array, jax.Array]]:
 
     Returns:
         `judge(models, examples)`: the accuracy of the workers' mean at each point, `[P]`, and
-        that of each worker at the end, `[W]`.
+        that of each worker, `[W, P]`.
     """
 
     @jax.jit
     def judge(models, examples):
         accuracy = lambda model: task.measure(*model, examples)["accuracy"].mean()
         means = jax.tree.map(lambda x: x.mean(0), models)
-        ends = jax.tree.map(lambda x: x[:, -1], models)
-        return lax.map(accuracy, means), lax.map(accuracy, ends)
+        return lax.map(accuracy, means), lax.map(lambda own: lax.map(accuracy, own), models)
 
     return judge

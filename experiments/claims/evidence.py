@@ -5,10 +5,10 @@ from typing import NamedTuple
 
 from experiments.claims import read
 from experiments.studies.tuned.grids import GRIDS
+from experiments.studies.tuned.run import TUNING
 
 TENTH = "a tenth of the training examples"
 DEFAULTS = "nothing: the defaults"
-DROPS = "autodrop-against-a-step-schedule"
 
 
 class Evidence(NamedTuple):
@@ -20,7 +20,7 @@ class Evidence(NamedTuple):
         read: gives the numbers of its folder.
         data: what is learned.
         tuned: what was chosen, of how many, and on which examples.
-        larger: what is added to the command for a data set that takes accelerators.
+        larger: what is added to the command for each data set that takes accelerators.
         earlier: the heading of RESULTS.md with a run whose numbers were not kept.
     """
 
@@ -28,19 +28,24 @@ class Evidence(NamedTuple):
     read: read.Read
     data: str
     tuned: str = DEFAULTS
-    larger: str = ""
+    larger: tuple[str, ...] = ()
     earlier: str = ""
 
 
 def _tuned(grid: str) -> str:
     number = len(next(iter(GRIDS[grid].methods.values())))
-    return f"rate and one option: the best of {number}, by two further seeds, on {TENTH}"
+    if number == 1:
+        return "nothing: all have the same rates"
+    return f"rate and options: the best of {number}, by {len(TUNING)} further seeds, on {TENTH}"
 
 
-def _grid(grid: str, settings: list[str], config: str, earlier: str = "") -> Evidence:
-    command = f"experiments.studies.tuned.run {grid} --settings {shlex.join(settings)}"
-    found = read.rows(f"{grid}.json")
-    return Evidence(command, found, "digits", _tuned(grid), f"--config {config}", earlier)
+def _grid(grid: str, cifar10: str, *settings: str, flatness: bool = False) -> Evidence:
+    command = f"experiments.studies.tuned.run {grid}"
+    command += f" --settings {shlex.join(settings)}" * bool(settings)
+    command += f" && experiments.studies.tuned.flatness {grid}" * flatness
+    found = read.rows(f"{grid}.json", "flatness.json")
+    larger = f"--config {cifar10}", "--config imagenet"
+    return Evidence(command, found, "digits", _tuned(grid), larger)
 
 
 def _rules(more: str, data: str) -> Evidence:
@@ -55,28 +60,22 @@ EVIDENCE = {
     "digits_skewed": _rules(
         ' --with "shards=dirichlet(alpha=0.1, minimum=16)"', "digits, 8 workers of few classes each"
     ),
-    **{f"centre_{num}": _grid("centre", [f"{num} workers"], "cifar10") for num in (4, 8, 16)},
-    "periods": _grid("centre", [f"every {num} steps" for num in (16, 64, 128)], "cifar10"),
-    "flatness": Evidence(
-        "experiments.studies.tuned.run centre --settings '8 workers' && "
-        "experiments.studies.tuned.flatness centre",
-        read.rows("flatness.json"),
-        "digits",
-        _tuned("centre"),
-    ),
-    "graph": _grid("graph", ["few classes"], "cifar10_decentralized"),
-    "flat": _grid("flat", ["right labels"], "flat_cifar10_sgd", "sgd-sam-and-lpf-sgd"),
-    "flat_noisy": _grid("flat", ["40 % wrong"], "flat_cifar10_sgd"),
-    "drops": _grid("drops", ["200 epochs"], "autodrop_cifar10", DROPS),
     **{
-        f"losses_{part}": _grid("losses", [f"{part} % wrong"], "flat_cifar10_sgd", "wrong-labels")
-        for part in (20, 40, 60)
+        f"centre_{num}": _grid("centre", "cifar10", f"{num} workers", flatness=num == 8)
+        for num in (4, 8, 16)
     },
+    "periods": _grid("centre", "cifar10", *(f"every {num} steps" for num in (16, 64, 128))),
+    "same_rate": _grid("same_rate", "cifar10", flatness=True),
+    "weights": Evidence("experiments.studies.tuned.weights", read.rows("weights.json"), "digits"),
+    **{name: _grid(name, "cifar10_decentralized") for name in ("graph", "stability")},
+    **{name: _grid(name, "flat_cifar10_sgd") for name in ("flat", "losses", "memorising")},
+    "drops": _grid("drops", "autodrop_cifar10"),
     "clock": Evidence(
         "experiments.studies.tuned.clock",
         read.rows("clock.json"),
         "digits, 8 workers on virtual clocks",
         _tuned("late"),
+        ("--config cifar10 --target 0.8", "--config imagenet --target 0.4"),
     ),
     "generalization": Evidence(
         "experiments.studies.generalization.run --data \"idx(path='FOLDER')\" --examples 1000",
@@ -119,12 +118,11 @@ EVIDENCE = {
         "digits, 3 labels a class",
         "strengths: the best of 3, on training images without a label",
     ),
-    "permuted": Evidence(
-        "experiments.studies.continual.run --tune --streams permuted --methods ewc si && "
-        "experiments.studies.continual.run --streams permuted --methods dco",
+    "continual": Evidence(
+        "experiments.studies.continual.run --seeds 0 1 2 3 4 --tune",
         read.cells,
-        "digits with permuted pixels, five tasks",
-        f"strengths: the best of 5, on {TENTH}; DCO's, which takes hours, is its default",
+        "digits with permuted pixels, and two by two: five tasks",
+        f"strengths: the best of 5, by a further seed, on {TENTH}",
     ),
     "split": Evidence(
         "experiments.studies.continual.run --streams \"split(scenario='class')\" "

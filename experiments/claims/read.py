@@ -18,16 +18,16 @@ from jaxdist.training.metrics import read as read_lines
 Read = Callable[[Path], Numbers]
 
 
-def rows(pattern: str) -> Read:
-    """Of JSON files that have lists by row and measure; of several the rows begin with a folder."""
+def rows(*patterns: str) -> Read:
+    """Of JSON files that have lists by row and measure; rows of a subfolder begin with it."""
 
     def read(folder: Path) -> Numbers:
         found = {}
-        for file in sorted(folder.glob(pattern)):
+        for file in (file for pattern in patterns for file in sorted(folder.glob(pattern))):
             begin = "" if file.parent == folder else f"{file.parent.name}: "
             for row, measures in json.loads(file.read_text()).items():
                 lists = {name: of for name, of in measures.items() if isinstance(of, list)}
-                found[begin + row] = lists
+                found[begin + row] = found.get(begin + row, {}) | lists
         return found
 
     return read

@@ -304,6 +304,7 @@ ATTACKS: dict[str, Callable[..., optax.GradientTransformation]] = {
 DROPS: dict[str, Callable[..., optax.GradientTransformation]] = {
     "none": no_drop,
     "autodrop": optimizers.autodrop,
+    "plateau": optimizers.plateau,
 }
 OPTIMIZERS: dict[str, Callable[..., optax.GradientTransformation]] = {
     "sgd": sgd,

@@ -8,7 +8,7 @@ same around an optax optimizer, for training loops that are not to change but fo
 from collections.abc import Callable
 
 from jaxdist.flatness.base import Oracle
-from jaxdist.flatness.entropy import entropy_sgd
+from jaxdist.flatness.entropy import entropy_sgd, entropy_value_and_grad
 from jaxdist.flatness.lpf import lpf, lpf_value_and_grad
 from jaxdist.flatness.noise import cosine_increase_schedule, deviation
 from jaxdist.flatness.sam import asam_value_and_grad, sam, sam_value_and_grad
@@ -19,6 +19,7 @@ ORACLES: dict[str, Callable[..., Oracle]] = {
     "sam": sam_value_and_grad,
     "asam": asam_value_and_grad,
     "smooth_out": smooth_out_value_and_grad,
+    "entropy": entropy_value_and_grad,
 }
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "cosine_increase_schedule",
     "deviation",
     "entropy_sgd",
+    "entropy_value_and_grad",
     "lpf",
     "lpf_value_and_grad",
     "sam",

@@ -144,3 +144,70 @@ def entropy_sgd(
         return updates, EntropySGDState(count + local, inner)
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def entropy_value_and_grad(
+    loss: base.Loss,
+    *,
+    num_steps: int = 5,
+    inner_lr: float = 0.1,
+    gamma: float = 0.5,
+    scoping: float = 1e-4,
+    noise_std: float = 1e-4,
+    has_aux: bool = False,
+) -> base.Oracle:
+    """Entropy-SGD as an oracle: the gradient of the local entropy of one batch's loss.
+
+    g = gamma_t (x - z), with z the running mean of the chain of `entropy_sgd`
+
+    All steps of the chain see the step's batch; the wrapper can give each a batch of its own.
+
+    Args:
+        loss: `loss(params, batch, key)`.
+        num_steps: L, gradients in a step.
+        inner_lr: step size of the chain.
+        gamma: the pull back to x at the start, at most 2.38.
+        scoping: its growth per step.
+        noise_std: the chain's temperature.
+        has_aux: whether the loss returns `(scalar, aux)`.
+
+    Returns:
+        The oracle. Its value and aux are those at x.
+
+    Raises:
+        ValueError: as `entropy_sgd`; in the oracle, if the loss is no scalar.
+
+    Example:
+        >>> import jax, jax.numpy as jnp
+        >>> loss = lambda x, batch, key: x**2 / 2
+        >>> oracle = entropy_value_and_grad(loss, num_steps=1, gamma=1.0, noise_std=0.0)
+        >>> value, grad = oracle(jnp.array(10.0), None, key=jax.random.key(0))
+        >>> float(value), round(float(grad), 3)  # y = 10 - 0.1 * 19, z = 7.5 + y / 4
+        (50.0, 0.475)
+
+    Reference: as of `entropy_sgd`, RECONSTRUCTED.
+    """
+    gradient = base.gradient(loss, has_aux)
+
+    def chain(seed):
+        return entropy_sgd(
+            optax.identity(),
+            num_steps=num_steps,
+            inner_lr=inner_lr,
+            gamma=gamma,
+            scoping=scoping,
+            noise_std=noise_std,
+            seed=seed,
+        )
+
+    init = chain(0).init  # which checks the arguments
+
+    def value_and_grad(params, batch, *, key, step=0, noise_key=None):
+        params = base.arrays(params)
+        tx = chain(jax.random.fold_in(key, base.NOISE) if noise_key is None else noise_key)
+        (value, aux), grads = gradient(params, batch, key)
+        grad_fn = lambda at, i: gradient(at, batch, jax.random.fold_in(key, i))[1]
+        grads, _ = tx.update(grads, init(params), params, grad_fn=grad_fn, step=step)
+        return ((value, aux) if has_aux else value), grads
+
+    return value_and_grad

@@ -17,7 +17,7 @@ from jax import lax
 
 from experiments import cli, panels
 from experiments.studies.tuned.grids import GRIDS
-from experiments.studies.tuned.run import configuration, make_train
+from experiments.studies.tuned.trials import configuration, make_train
 from jaxdist import pictures, sharpness
 from jaxdist.config import build
 from jaxdist.tasks import Task
@@ -75,7 +75,7 @@ def trajectories(of: Mapping[str, Any], measure: Callable[..., Any]) -> np.ndarr
     """Training loss and trace along the trainings of a method, `[S, 2, P]`."""
     train, found = make_train(of["asked"]["config"]), []
     for seed in of["asked"]["seeds"]:
-        run, models = train(of["chosen"], seed)
+        run, (models, _) = train(of["chosen"], seed)
         found.append(measure(models, run.dataset.train[np.arange(len(run.dataset.train))]))
     return np.array(found)
 

@@ -4,6 +4,8 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
+
 Given = Mapping[str, Any]
 """What a configuration gets: "rule", "gradient" and other parts as text, fields as values, "period"
 of its rule, if that has one, and "rate", by which its learning rate is multiplied."""
@@ -16,13 +18,15 @@ class Grid(NamedTuple):
         about: what it asks.
         config: the configuration, unless another is given.
         alike: what all methods have, by the name of a setting.
-        methods: what each is tried with.
+        methods: what each is tried with; where that is one thing, nothing is tuned.
+        watched: workers whose accuracy is told, by the name of that measure.
     """
 
     about: str
     config: str
     alike: Mapping[str, Given]
     methods: Mapping[str, Sequence[Given]]
+    watched: Mapping[str, int] = {}
 
 
 def product(**values: Sequence[Any]) -> list[Given]:
@@ -30,11 +34,50 @@ def product(**values: Sequence[Any]) -> list[Given]:
     return [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
 
 
-SIX = (0.125, 0.25, 0.5, 1.0, 2.0, 4.0)
-WIDE = (0.016, 0.05, 0.15, 0.5, 1.5, 4.5)  # wrong labels want small steps
-TWELVE = (*WIDE, 0.03, 0.09, 0.28, 0.9, 2.7, 8.0)
-HIGH = (0.5, 1.0, 2.0, 4.0, 8.0, 16.0)  # without momentum
-THREE = (0.5, 1.0, 2.0)
+def rates(least: float, most: float, number: int) -> list[float]:
+    """Evenly on a logarithmic scale.
+
+    Example:
+        >>> rates(0.5, 8, 3)
+        [0.5, 2.0, 8.0]
+    """
+    return [float(f"{rate:.2g}") for rate in np.geomspace(least, most, number)]
+
+
+SIX, THREE = rates(0.25, 8, 6), rates(1, 4, 3)
+PULLS = (  # each value of an option meets each of any other once
+    "strength=0.5, prox=0.0",
+    "strength=1.0, prox=0.1",
+    "strength=0.5, prox=0.1, norm_source='probe'",
+    "strength=1.0, prox=0.0, norm_source='probe'",
+)
+LEADS = [f"strength={strength}, prox={prox}" for strength in (0.1, 0.5) for prox in (0.0, 0.1)]
+SKEWED = {"shards": "dirichlet(alpha=0.1, minimum=32)", "optimizer": "sgd(momentum=0.0)"}
+GOSSIP = {
+    "D-PSGD": "dpsgd(topology='al_dsgd(graph=1)')",
+    "MATCHA": "matcha(topology='al_dsgd(graph=1)', budget=0.5)",
+    "AL-DSGD": "al_dsgd",
+    "AL-DSGD, half of the edges": "al_dsgd(budget=0.5)",
+}
+LONELY = {"worker with one neighbour": 4}  # in that graph
+GRADIENTS = {
+    "LPF-SGD": [f"lpf(gamma={g}, num_samples={m})" for g in (0.02, 0.06) for m in (2, 8)],
+    "SAM": [f"sam(rho={rho})" for rho in (0.05, 0.1, 0.2, 0.4)],
+    "ASAM": [f"asam(rho={rho})" for rho in (0.5, 1.0, 2.0, 4.0)],
+    "Entropy-SGD": [f"entropy(gamma={g}, inner_lr={r})" for g in (0.5, 2.0) for r in (0.05, 0.2)],
+    "SmoothOut": [f"smooth_out(amplitude={size})" for size in (0.003, 0.009, 0.02, 0.05)],
+}
+COEFFICIENTS = {
+    "label smoothing": (0.3, 1, 3),
+    "confidence penalty": (0.3, 1, 3),
+    "squared logits": (0.03, 0.1, 0.3),
+}
+LOSSES = {"cross-entropy": "cross_entropy"} | {
+    f"{kind} {coef}": f"output_regularized(kind='{kind.replace(' ', '_')}', coef={coef:.2f})"
+    for kind, of in COEFFICIENTS.items()
+    for coef in of
+}
+WRONG = {f"{part} % wrong": {"label_noise": part / 100} for part in (20, 40, 60)}
 
 GRIDS = {
     "centre": Grid(
@@ -45,49 +88,45 @@ GRIDS = {
             **{f"every {steps} steps": {"workers": 8, "period": steps} for steps in (16, 64, 128)},
         },
         {
-            "all-reduce": product(rule=["average_gradients"], rate=SIX),
-            "local SGD": product(rule=["local_sgd"], rate=SIX),
-            "EASGD": product(rule=["easgd"], rate=SIX),
-            "MGRAWA, norms on the same examples": product(
-                rule=[f"mgrawa(strength={each}, norm_source='probe')" for each in (0.5, 1.0)],
-                rate=THREE,
-            ),
-            **{
-                name: product(
-                    rule=[f"{rule}(strength={strength})" for strength in strengths],
-                    rate=THREE,
-                )
-                for name, rule, strengths in (
-                    ("LSGD", "lsgd", (0.1, 0.5)),
-                    ("MGRAWA", "mgrawa", (0.5, 1.0)),
-                    ("LGRAWA", "lgrawa", (0.5, 1.0)),
-                )
-            },
+            "all-reduce": product(rule=["average_gradients"], rate=rates(0.5, 8, 12)),
+            "local SGD": product(rule=["local_sgd"], rate=rates(0.5, 8, 12)),
+            "EASGD": product(rule=["easgd"], rate=rates(0.5, 8, 12)),
+            "LSGD": product(rule=[f"lsgd({each})" for each in LEADS], rate=THREE),
+            "MGRAWA": product(rule=[f"mgrawa({each})" for each in PULLS], rate=THREE),
+            "LGRAWA": product(rule=[f"lgrawa({each})" for each in PULLS], rate=THREE),
+        },
+    ),
+    "same_rate": Grid(
+        "Means with and without weights, all else alike",
+        "small_digits",
+        {f"rate x {rate}": {"rate": rate, "period": 32} for rate in (1, 2)},
+        {
+            "local SGD": [{"rule": "local_sgd"}],
+            "MGRAWA": [{"rule": "mgrawa(strength=1.0, prox=0.0)"}],
+            "LGRAWA": [{"rule": "lgrawa(strength=1.0, prox=0.0)"}],
         },
     ),
     "graph": Grid(
         "Rules on sparse graphs, whose workers have few classes each",
         "small_digits",
+        {"few classes": SKEWED},
+        {name: product(rule=[rule], rate=rates(1, 32, 6)) for name, rule in GOSSIP.items()},
+        LONELY,
+    ),
+    "stability": Grid(
+        "The same rules at constant rates, from low ones to those at which they diverge",
+        "small_digits",
         {
-            "few classes": {
-                "shards": "dirichlet(alpha=0.1, minimum=32)",
-                "optimizer": "sgd(momentum=0.0)",
-            }
+            f"rate x {rate}": SKEWED | {"schedule": "constant", "rate": rate}
+            for rate in (0.25, 1, 4, 8, 16, 32)
         },
-        {
-            name: product(rule=[rule], rate=HIGH)
-            for name, rule in {
-                "D-PSGD": "dpsgd(topology='al_dsgd(graph=1)')",
-                "MATCHA": "matcha(topology='al_dsgd(graph=1)', budget=0.5)",
-                "AL-DSGD": "al_dsgd",
-                "AL-DSGD, half of the edges": "al_dsgd(budget=0.5)",
-            }.items()
-        },
+        {name: [{"rule": rule}] for name, rule in GOSSIP.items()},
+        LONELY,
     ),
     "late": Grid(
         "Exact averages, at once and late, and gossip",
         "small_digits",
-        {"300 steps": {"steps": 300, "schedule": "constant"}},
+        {"constant rate": {"schedule": "constant"}},
         {
             "all-reduce": product(rule=["average_gradients"], rate=SIX),
             "AD-PSGD": product(rule=["ad_psgd"], rate=SIX),
@@ -102,44 +141,40 @@ GRIDS = {
         "Gradients that look for flat minima, with right labels and with wrong ones",
         "small_digits_alone",
         {"right labels": {}, "40 % wrong": {"label_noise": 0.4}},
-        {
-            "SGD": product(gradient=["plain"], rate=TWELVE),
-            "LPF-SGD": product(
-                gradient=[f"lpf(gamma={gamma}, num_samples=8)" for gamma in (0.002, 0.02)],
-                rate=WIDE,
-            ),
-            "SAM": product(gradient=["sam(rho=0.05)", "sam(rho=0.2)"], rate=WIDE),
-            "ASAM": product(gradient=["asam(rho=0.5)", "asam(rho=2.0)"], rate=WIDE),
-            "SmoothOut": product(
-                gradient=["smooth_out(amplitude=0.009)", "smooth_out(amplitude=0.05)"], rate=WIDE
-            ),
-        },
+        {"SGD": product(gradient=["plain"], rate=rates(0.05, 8, 16))}
+        | {name: product(gradient=of, rate=rates(0.15, 4.5, 4)) for name, of in GRADIENTS.items()},
     ),
     "drops": Grid(
         "Learning rates that fall by themselves, and by a schedule",
         "small_digits_alone",
         {"200 epochs": {"steps": None, "epochs": 200}},
         {
-            "AutoDrop": product(schedule=["constant"], drop=["autodrop"], rate=SIX),
-            "three drops": product(
-                schedule=["drops(at=(0.3, 0.6, 0.8), factor=0.2)"], drop=["none"], rate=SIX
-            ),
-            "cosine": product(schedule=["cosine"], drop=["none"], rate=SIX),
-            "constant": product(schedule=["constant"], drop=["none"], rate=SIX),
+            name: product(schedule=schedules, drop=drops, rate=of)
+            for name, schedules, drops, of in (
+                ("AutoDrop", ["constant"], ["autodrop", "autodrop(theta=1.0)"], THREE),
+                ("AutoDrop, as released", ["constant"], ["autodrop"], SIX),
+                ("plateau", ["constant"], ["plateau", "plateau(patience=3, rtol=0.05)"], THREE),
+                (
+                    "given drops",
+                    ["drops", "drops(at=(0.3, 0.6, 0.8), factor=0.2)"],
+                    ["none"],
+                    THREE,
+                ),
+                ("cosine", ["cosine"], ["none"], SIX),
+                ("constant", ["constant"], ["none"], SIX),
+            )
         },
     ),
     "losses": Grid(
         "Losses with a penalty on the outputs, and wrong labels",
         "small_digits_alone",
-        {f"{100 * noise:.0f} % wrong": {"label_noise": noise} for noise in (0.2, 0.4, 0.6)},
-        {
-            "cross-entropy": product(loss=["cross_entropy"], rate=WIDE),
-            **{
-                f"label smoothing {coef:g}": product(
-                    loss=[f"output_regularized(kind='label_smoothing', coef={coef})"], rate=WIDE
-                )
-                for coef in (0.3, 3.0)
-            },
-        },
+        WRONG,
+        {name: product(loss=[loss], rate=rates(0.05, 4.5, 6)) for name, loss in LOSSES.items()},
+    ),
+    "memorising": Grid(
+        "The same losses at one rate, for long enough to learn wrong labels by heart",
+        "small_digits_alone",
+        {name: of | {"steps": None, "epochs": 200} for name, of in WRONG.items()},
+        {name: [{"loss": loss}] for name, loss in LOSSES.items()},
     ),
 }

@@ -3,63 +3,47 @@
 
 Each method of a grid is tried with as many settings as any other, with seeds of their own, on a
 tenth of the training examples that is held out for it. The best one is trained on all of them with
-each of `--seeds`, and judged by the test examples. All workers are on one device, and so are the
-examples; with `--config` the same methods learn something larger. DIR gets a table, its numbers and
-a figure; the same command again goes on where it stopped.
+each of `--seeds`, and judged by the test examples. With `--config` the same methods learn something
+larger, in ordinary runs on all devices. DIR gets a table, its numbers and a figure; the same
+command again goes on where it stopped.
 """
 
-import dataclasses
-from collections.abc import Callable, Mapping, Sequence
+import argparse
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
-from experiments import cli, panels, trials
+from experiments import cli, panels
 from experiments.seeds import spread
 from experiments.studies.tuned.grids import GRIDS, Given
-from experiments.trainings import Learn, make_judge, make_learn
+from experiments.studies.tuned.trials import Tested, Trial, by_trainer, in_memory, shown
 from jaxdist import files
-from jaxdist.config import SLOTS, Config, build
 from jaxdist.names import lookup
-from jaxdist.training import Run, metrics, record
+from jaxdist.training import metrics, record
 
-TUNING = (1000, 1001)
+TUNING = (1000, 1001, 1002)
 """The seeds that settings are chosen with."""
-MEASURES = ("accuracy", "over the run", "worst worker")
-
-Train = Callable[..., tuple[Run, Any]]
-"""`train(given, seed, validation=False)`: the run, and its models `[W, P, ...]`."""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Trains what is not trained yet, and writes the table and the figure."""
-    parser = cli.Parser(
-        prog="python -m experiments.studies.tuned.run",
-        description="Compares methods that all get the same budget of tuning.",
-    )
+    parser = arguments("run", "Compares methods that all get the same budget of tuning.")
     parser.add_argument("grid", choices=GRIDS, help="what is compared")
-    parser.add_argument("--workdir", required=True, type=cli.path, help="folder for the results")
-    parser.add_argument("--config", help="in place of the grid's own, as cifar10")
-    parser.add_argument("--data", help="in place of the configuration's, as \"idx(path='FOLDER')\"")
-    parser.add_argument("--seeds", type=int, nargs="+", default=[*range(20)], help="a run each")
     parser.add_argument("--settings", nargs="+", help="some of the grid's; all by default")
     args = parser.parse_args(argv)
     with cli.clean_errors(traceback=False):
-        cli.check_seeds([*args.seeds, *TUNING])
-        cli.start(1)
-        args.workdir.mkdir(parents=True, exist_ok=True)
         grid, file = GRIDS[args.grid], args.workdir / f"{args.grid}.json"
-        asked = {"config": args.config or grid.config, "data": args.data, "seeds": args.seeds}
-        data = {"data": args.data} if args.data else {}
+        settings = {s: lookup(grid.alike, s, "setting") for s in args.settings or grid.alike}
+        trial, data = begin(args, grid.config)
         found = record.read_json(file) or {}
-        for setting in args.settings or grid.alike:
-            alike = data | lookup(grid.alike, setting, "setting")
+        for setting, alike in settings.items():
             for method, given in grid.methods.items():
-                row = f"{setting}, {method}"
+                row, tried = f"{setting}, {method}", [data | alike | each for each in given]
+                asked = {"config": args.config or grid.config, "tried": tried, "seeds": args.seeds}
                 if found.get(row, {}).get("asked") == asked:
                     continue
-                compared = compare(asked["config"], [alike | each for each in given], args.seeds)
-                found[row] = compared | {"asked": asked}
+                found[row] = compare(trial, tried, args.seeds, grid.watched) | {"asked": asked}
                 metrics.write_json(file, found)
                 accuracy = spread(found[row]["accuracy"], 100, " %")
                 print(f"{row}: {accuracy} with {shown(found[row]['chosen'])}", flush=True)
@@ -68,59 +52,48 @@ def main(argv: Sequence[str] | None = None) -> None:
         print(f"\n{text}")
 
 
-def compare(name: str, tried: Sequence[Given], seeds: Sequence[int]) -> dict[str, Any]:
+def arguments(command: str, description: str) -> cli.Parser:
+    """The flags of a comparison."""
+    prog = f"python -m experiments.studies.tuned.{command}"
+    parser = cli.Parser(prog=prog, description=description)
+    parser.add_argument("--workdir", required=True, type=cli.path, help="folder for the results")
+    parser.add_argument("--config", help="in place of the grid's own, as cifar10 or imagenet")
+    parser.add_argument("--data", help="in place of the configuration's, as \"idx(path='FOLDER')\"")
+    parser.add_argument("--seeds", type=int, nargs="+", default=[*range(20)], help="a run each")
+    return parser
+
+
+def begin(args: argparse.Namespace, own: str, points: int = 10) -> tuple[Trial, dict[str, str]]:
+    """Starts JAX; gives the trials, of `--config` or else of `own`, and the data of `--data`."""
+    cli.check_seeds([*args.seeds, *TUNING])
+    cli.start(1)
+    args.workdir.mkdir(parents=True, exist_ok=True)
+    trial = by_trainer(args.config, args.workdir, points) if args.config else in_memory(own, points)
+    return trial, {"data": args.data} if args.data else {}
+
+
+def compare(
+    trial: Trial, tried: Sequence[Given], seeds: Sequence[int], watched: Mapping[str, int]
+) -> dict[str, Any]:
     """The measures of the best setting, a number for each seed, and what it is."""
-    train, judge = make_train(name), make_judge(build(configuration(name, tried[0])).task)
 
-    def measured(given: Given, seed: int, validation: bool = False) -> np.ndarray:
-        run, models = train(given, seed, validation)
-        test = run.dataset.test[np.arange(len(run.dataset.test))]
-        points, workers = map(np.asarray, judge(models, test))
-        return np.array([points[-1], points.mean(), workers.min()])
+    def held_out(given: Given) -> tuple[float, float]:
+        """The accuracy at the end; that over the run decides between equals."""
+        runs = [np.nan_to_num(trial(given, seed, True).mean) for seed in TUNING]
+        return round(np.mean([of[-1] for of in runs]), 5), np.mean([of.mean() for of in runs])
 
-    held_out = [np.mean([measured(each, seed, True)[0] for seed in TUNING]) for each in tried]
-    best = tried[int(np.nan_to_num(held_out).argmax())]
-    values = np.array([measured(best, seed) for seed in seeds])
-    return dict(zip(MEASURES, values.T.tolist(), strict=True)) | {"chosen": best}
+    best = max(tried, key=held_out) if len(tried) > 1 else tried[0]
+    runs = [measures(trial(best, seed), watched) for seed in seeds]
+    return {name: [float(of[name]) for of in runs] for name in runs[0]} | {"chosen": best}
 
 
-def make_train(name: str, points: int = 10) -> Train:
-    """Trains a configuration with what is given; settings with other rates share a program.
-
-    Args:
-        name: of the configuration.
-        points: P, equal parts of a training, at whose ends the models are kept.
-    """
-    programs: dict[str, Learn] = {}
-
-    def train(given: Given, seed: int, validation: bool = False) -> tuple[Run, Any]:
-        config = dataclasses.replace(configuration(name, given), seed=seed)
-        run = build(config)
-        option = shown({key: value for key, value in given.items() if key != "rate"})
-        if option not in programs:
-            programs[option] = make_learn(run, config, points)
-        run = trials.validated(run) if validation else run
-        return run, programs[option](run, config.learning_rate)
-
-    return train
-
-
-def configuration(name: str, given: Given) -> Config:
-    """The configuration of that name, with what is given."""
-    parts = {slot: text for slot, text in given.items() if slot in SLOTS}
-    rule = parts.pop("rule", None)
-    config = cli.load(name, [f"{slot}={text}" for slot, text in parts.items()], rule)
-    others = (*SLOTS, "rate", "period")
-    fields = {field: value for field, value in given.items() if field not in others}
-    if "period" in given and "period" in config.rule.options():
-        fields["rule"] = dataclasses.replace(config.rule, period=given["period"])
-    rate = given.get("rate", 1) * config.learning_rate
-    return dataclasses.replace(config, learning_rate=rate, **fields)
-
-
-def shown(given: Given) -> str:
-    """What is tried, in a line."""
-    return ", ".join(f"{name}={value}" for name, value in given.items())
+def measures(tested: Tested, watched: Mapping[str, int]) -> dict[str, float]:
+    """The accuracy at the end, and means over the run: where rates fall to 0, workers end alike."""
+    return {
+        "accuracy": tested.mean[-1],
+        "over the run": tested.mean.mean(),
+        "worst worker": tested.workers.min(0).mean(),
+    } | {name: tested.workers[worker].mean() for name, worker in watched.items()}
 
 
 def accuracies(found: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, list[float]]]:
@@ -134,9 +107,10 @@ def accuracies(found: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, li
 
 def table(found: Mapping[str, Mapping[str, Any]]) -> str:
     """The measures, mean +- deviation over the seeds, and what was chosen, as Markdown."""
-    rows = [["", *MEASURES, "chosen"], ["---"] * (2 + len(MEASURES))]
+    names = [name for name, of in next(iter(found.values())).items() if isinstance(of, list)]
+    rows = [["", *names, "chosen"], ["---"] * (2 + len(names))]
     for row, of in found.items():
-        cells = [spread(of[name], 100, " %") for name in MEASURES]
+        cells = [spread(of[name], 100, " %") for name in names]
         rows.append([row, *cells, f"`{shown(of['chosen'])}`"])
     return "\n".join([*(f"| {' | '.join(row)} |" for row in rows), ""])
 

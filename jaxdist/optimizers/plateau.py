@@ -1,0 +1,67 @@
+"""The learning rate falls when the training loss no longer does: what AutoDrop is compared with."""
+
+import optax
+
+from jaxdist import checks
+from jaxdist.collectives import Axis
+from jaxdist.rules import base, leaves
+
+
+def plateau(
+    steps_per_epoch: int,
+    *,
+    total_steps: int | None = None,
+    factor: float = 0.2,
+    patience: int = 10,
+    rtol: float = 1e-4,
+    axis: Axis | None = None,
+) -> optax.GradientTransformationExtraArgs:
+    """`optax.contrib.reduce_on_plateau` on the mean loss of each epoch, called as `autodrop` is.
+
+    scale <- factor scale, after `patience` epochs whose loss is not below (1 - rtol) of the least
+
+    It goes after the optimizer and before a rule, and needs the extra argument `value`. Each worker
+    goes by its own loss, and nothing is sent.
+
+    Args:
+        steps_per_epoch: losses in a mean.
+        total_steps: length of the run, for an error at once if it is too short; None for unknown.
+        factor: what a drop multiplies the learning rate by, in (0, 1).
+        patience: epochs without a gain before a drop, at least 1.
+        rtol: the least gain that counts, as a part of the loss, in (0, 1).
+        axis: not used.
+
+    Raises:
+        ValueError: if an argument is not as above, or the run ends before a drop can come.
+
+    Example:
+        >>> import jax.numpy as jnp
+        >>> tx, one = plateau(2, factor=0.5, patience=1), jnp.ones(())
+        >>> state, scales = tx.init(one), []
+        >>> for loss in (4.0, 2.0, 1.0, 3.0, 2.0, 2.0):  # means of 3, 2 and 2
+        ...     updates, state = tx.update(one, state, value=loss)
+        ...     scales.append(float(updates))
+        >>> scales
+        [1.0, 1.0, 1.0, 1.0, 1.0, 0.5]
+
+    Reference: optax, which computes it.
+    """
+    del axis
+    checks.check_integer("steps_per_epoch", steps_per_epoch, 1)
+    checks.check_integer("patience", patience, 1)
+    checks.check_fraction("factor", factor, "(0, 1)")
+    checks.check_fraction("rtol", rtol, "(0, 1)")
+    if total_steps is not None:
+        first = (patience + 1) * steps_per_epoch
+        checks.check_integer("total_steps", total_steps, first, note=", when a drop can first come")
+    tx = optax.contrib.reduce_on_plateau(factor, patience, rtol, accumulation_size=steps_per_epoch)
+
+    def update(updates, state, params=None, *, value=None, only=base.PARTS, **_):
+        if not base.parts(only).local:
+            return updates, state
+        if value is None:
+            raise ValueError("value=None: allowed for plateau is tx.update(..., value=loss)")
+        updates, new = tx.update(updates, state, params, value=value)
+        return updates, leaves.like(new, state)
+
+    return optax.GradientTransformationExtraArgs(tx.init, update)
