@@ -4,7 +4,6 @@ A study has rows, and for each seed and row some numbers. All of them are kept, 
 networks: the same command again goes on where it stopped.
 """
 
-import argparse
 import dataclasses
 import functools
 import zlib
@@ -160,7 +159,8 @@ def main(
     with cli.clean_errors(traceback=False):
         cli.check_seeds(args.seeds)
         cli.start(1)
-        dataset = _data(args, read)
+        dataset = None if args.data is None else read(args.data)
+        claim(args.workdir, {"data": args.data})
         found: dict[str, dict[str, list[float]]] = {row: {} for row in args.rows}
         for seed in args.seeds:
             folder = args.workdir / f"{'smoke' if args.smoke else 'seed'}_{seed}"
@@ -174,18 +174,22 @@ def main(
         print(f"\n{text}\n{args.workdir / study}.png")
 
 
-def _data(args: argparse.Namespace, read: Callable[[str], Dataset]) -> Dataset | None:
-    """The user's data set, if there is one; what the folder already has must be of the same."""
-    note, now = args.workdir / "data.json", {"data": args.data}
-    if (before := record.read_json(note) or now) != now:
-        raise ValueError(
-            f"--data={args.data!r}: {args.workdir} has results of {before['data']!r}: allowed is "
-            f"another --workdir"
-        )
-    dataset = None if args.data is None else read(args.data)
-    args.workdir.mkdir(parents=True, exist_ok=True)
-    metrics.write_json(note, now)
-    return dataset
+def claim(workdir: Path, flags: Mapping[str, Any]) -> None:
+    """Makes the folder of a study with these flags.
+
+    Raises:
+        ValueError: if it has results of others.
+    """
+    note = workdir / "data.json"
+    before = record.read_json(note) or flags
+    for name, value in flags.items():
+        if before.get(name) != value:
+            raise ValueError(
+                f"--{name}={value!r}: {workdir} has results of {before.get(name)!r}: allowed is "
+                f"another --workdir"
+            )
+    workdir.mkdir(parents=True, exist_ok=True)
+    metrics.write_json(note, flags)
 
 
 def _kept(trial: Trial, row: str, measure: Callable[[Trial, str], Numbers]) -> Numbers:

@@ -89,7 +89,7 @@ CASES = {
     "dpsgd bf16": ({"period": PERIOD, "compress": "bf16"}, permutes(RING, MODEL // 2)),
     "one_peer_exponential": ({"period": PERIOD}, permutes(FIRST, MODEL)),
     "ad_psgd": ({"period": PERIOD}, [("collective-permute", MODEL, W, W)]),
-    "noloco": ({"period": PERIOD}, [("collective-permute", 2 * MODEL, W, W)]),
+    "noloco": ({"period": PERIOD}, [("collective-permute", MODEL, W, W)]),
     "sgp": ({"period": PERIOD}, permutes(FIRST, MODEL + SCALAR) + permutes(FIRST, SCALAR)),
     "matcha": ({"period": PERIOD, "topology": "star", "seed": 1}, permutes(STAR, MODEL, ACTIVE)),
     "al_dsgd": (

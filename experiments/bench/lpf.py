@@ -5,6 +5,8 @@ those of SGD on the same batch of 128; the same of SAM and ASAM, which take two 
 driven as the trainer does, all in turn: LeNet-5 on 28 x 28 x 1 images, the shape of Fashion-MNIST,
 and ResNet-20 on 32 x 32 x 3. `--check` takes steps with and without LPF-SGD at gamma = 0 instead,
 which must be the same.
+
+"sgd and normals" is the limit of LPF-SGD: the step of SGD, and as many normal numbers by JAX alone.
 """
 
 import argparse
@@ -12,6 +14,7 @@ import statistics
 from collections.abc import Callable
 from functools import partial
 
+import jax
 import numpy as np
 from jax.flatten_util import ravel_pytree
 from rich.console import Console
@@ -72,6 +75,8 @@ def main() -> None:
 def measure(model: str, pairs: int, steps: int) -> dict[str, dict[str, float]]:
     """Times one model's step with every gradient, in turn."""
     sides = {name: Side(make_run(model, of)) for name, of in GRADIENTS.items()}
+    noise = normals(sides["sgd"].parameters().size)
+    sides["sgd and normals"] = lambda steps: sides["sgd"](steps) + noise(steps)
     taken = common.interleave(sides, steps, pairs)
     results = {}
     for name, seconds in taken.items():
@@ -83,6 +88,17 @@ def measure(model: str, pairs: int, steps: int) -> dict[str, dict[str, float]]:
             "highest": round(max(ratios), 3),
         }
     return results
+
+
+def normals(size: int) -> Callable[[int], float]:
+    """A side that does nothing but draw the noise of a step, for so many parameters."""
+
+    @jax.jit
+    def draw(own):
+        key, *keys = jax.random.split(own[0], 1 + SAMPLES)
+        return key, [jax.random.normal(each, (size,)) for each in keys]
+
+    return common.repeated(draw, draw(draw((jax.random.key(0), None))))
 
 
 def check(models: list[str]) -> None:

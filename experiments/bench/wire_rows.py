@@ -167,7 +167,7 @@ def rows() -> list[Row]:
         Row("al_dsgd", hyper["al_dsgd"], lambda m: 3 * 4 * (2 * m.d + 1), 10, numbers=5),
         Row("al_dsgd", hyper["al_dsgd"] | {"variant": "released"}, to(3, 1), 5, numbers=5),
         Row("sgp", hyper["sgp"], to(3, 2), 6, numbers=3),
-        Row("noloco", hyper["noloco"], lambda m: 2 * 4 * m.d, 1),
+        Row("noloco", hyper["noloco"], lambda m: 4 * m.d, 1),
     ]
     return result + compressed(ring)
 

@@ -118,6 +118,12 @@ EVIDENCE = {
         "digits, 3 labels a class",
         "strengths: the best of 3, on training images without a label",
     ),
+    "language_model": Evidence(
+        "experiments.studies.fine_tuning.run --model reader --seeds 0 1 2 3 4",
+        read.rows("fine_tuning.json"),
+        "digits as sequences of grey values, 3 labels a class",
+        "strengths: the best of 3, on training images without a label",
+    ),
     "continual": Evidence(
         "experiments.studies.continual.run --seeds 0 1 2 3 4 --tune",
         read.cells,
@@ -126,7 +132,8 @@ EVIDENCE = {
     ),
     "split": Evidence(
         "experiments.studies.continual.run --streams \"split(scenario='class')\" "
-        "\"split(scenario='domain')\" --methods derpp er agem si ewc lwf dco sgd",
+        "\"split(scenario='domain')\" \"split(scenario='task')\" "
+        "--methods derpp er agem si ewc lwf dco sgd",
         read.cells,
         "digits two by two",
     ),
@@ -135,7 +142,7 @@ EVIDENCE = {
     ),
     "tame": Evidence("experiments.studies.continual.tame", read.shifts, "digits two by two"),
     "features": Evidence(
-        "experiments.studies.continual.features --seeds 0 1 2 --widths 16 --gates",
+        "experiments.studies.continual.features --gates",
         read.known,
         "drawn tasks",
     ),
@@ -216,17 +223,18 @@ EVIDENCE = {
         "digits on coloured grounds",
     ),
     "radar": Evidence(
-        'experiments.studies.radar.run --rows "found, then segmented" '
-        '"found, then segmented, pruned" U-Net',
-        read.rows("radar.json"),
-        "drawn radar cubes",
+        "experiments.studies.radar.run", read.rows("radar.json"), "drawn radar cubes"
     ),
+    "clips": Evidence("experiments.studies.clips.run", read.rows("clips.json"), "moving digits"),
     "pseudo_labels": Evidence(
         "experiments.studies.pseudo_labels.run",
         read.rows("pseudo_labels.json"),
         "drawn images: digits on clouds",
     ),
     "covariance": Evidence(
-        "experiments.studies.covariance.run", read.rows("covariance.json"), "digits and textures"
+        "experiments.studies.covariance.run --seeds 0 1 2 3 4",
+        read.rows("covariance.json"),
+        "digits and textures",
+        f"rates: the best of 3, by a further seed, on {TENTH}",
     ),
 }

@@ -19,7 +19,7 @@ from jaxdist.training import Run, evaluate
 from jaxdist.training.feed import Feed
 from jaxdist.training.state import abstract
 from jaxdist.training.step import make_step
-from jaxdist.training.ways import Rounds
+from jaxdist.training.ways import EveryStep, Rounds
 from jaxdist.training.ways.rounds import round_program
 from jaxdist.workers import home
 
@@ -63,7 +63,8 @@ class Program:
         name: "local step", "sync", "round" or "evaluation".
         steps: training steps in it; 0 for an evaluation.
         seconds: how long it took to compile here.
-        memory: on each chip.
+        memory: on each chip. Step by step, a local step and a sync are branches of one program,
+            and both have the memory of that.
         flops: floating-point operations of a chip's matrix products and convolutions.
         accessed: bytes that a chip reads from and writes to its memory, as the compiler counts
             them (what is in a loop once), where it does not, what goes in and out and twice the
@@ -116,13 +117,14 @@ def compile_programs(run: Run, traffic: Traffic) -> list[Program]:
         ValueError: if its rule does not fit the workers.
     """
     state, batch = abstract(run), Feed(run).shapes
-    period, programs = run.probe_period, []
+    period, steps = run.probe_period, moments(run, traffic)
     probe = lambda at: batch if period is not None and (at + 1) % period == 0 else None
-    for name, at in moments(run, traffic).items():
-        step, given = jax.jit(make_step(run), donate_argnums=0), (batch, probe(at))
-        programs.append(_compiled(run, name, 1, step, (state, *given), given, at))
+    programs = [compile_step(run, name, at) for name, at in steps.items()]
+    if isinstance(run.way, EveryStep) and any(due for due, _ in traffic.entries):
+        memory = compile_step(run, "step").memory  # of the one program that has all as branches
+        programs = [dataclasses.replace(program, memory=memory) for program in programs]
     if isinstance(run.way, Rounds):
-        start = min(moments(run, traffic).get("sync", 0), max(run.steps - run.way.steps, 0))
+        start = min(steps.get("sync", 0), max(run.steps - run.way.steps, 0))
         if not traffic.delayed:
             start = max(start + 1 - run.way.steps, 0)
         batches = [(batch, probe(at)) for at in range(start, start + run.way.steps)]
@@ -138,6 +140,15 @@ def compile_programs(run: Run, traffic: Traffic) -> list[Program]:
     arguments = (shared, own, statistics, totals)
     programs.append(_compiled(run, "evaluation", 0, score, arguments, besides))
     return programs
+
+
+def compile_step(run: Run, name: str, at: int | None = None) -> Program:
+    """Compiles what is done at a step; for None what is done at any, with a sync as a branch."""
+    batch, period = Feed(run).shapes, run.probe_period
+    probed = period is not None and (at is None or (at + 1) % period == 0)
+    given = batch, batch if probed else None
+    step = jax.jit(make_step(run), donate_argnums=0, keep_unused=True)
+    return _compiled(run, name, 1, step, (abstract(run), *given), given, at)
 
 
 def _compiled(

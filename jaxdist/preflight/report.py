@@ -26,6 +26,7 @@ class Report:
         programs: what was compiled.
         syncs: bytes that a worker sends on average at a step, over those that it sends at the
             largest sync.
+        remat: whether the model computes its blocks anew for the gradient; None if it cannot.
     """
 
     target: Target
@@ -34,6 +35,7 @@ class Report:
     batch_size: int
     programs: tuple[Program, ...]
     syncs: float
+    remat: bool | None = None
 
     @property
     def estimates(self) -> dict[str, Estimate]:
@@ -81,6 +83,8 @@ class Report:
             if divisors:
                 flags.append(f"--microbatches {divisors[0]}")
                 flags.append(f"--batch_size {self.batch_size // divisors[0]}")
+            if self.remat is False:
+                flags.append("--model.remat (by how much, a preflight with it says)")
         chips = len(self.target.devices)
         for inside in range(2 * self.chips_per_worker, chips + 1):
             scale = self.chips_per_worker / inside
@@ -176,4 +180,5 @@ def preflight(run: Run, target: Target) -> Report:
         batch_size=run.batch_size,
         programs=tuple(compile_programs(run, traffic)),
         syncs=float(sent_at.mean() / most) if most else 0.0,
+        remat=run.description.get("model", {}).get("remat"),
     )

@@ -49,8 +49,9 @@ def noloco(
     With these defaults, those of the code read, the momentum of the coupling lets few workers drift
     apart where periods are short: with 8 on the digits at period 8, a momentum of 0.5 held them
     together and 0.9 did not. Pairs are drawn like those of `ad_psgd`; a worker without a
-    partner, or with one that is not finite, is a pair by itself. Sends 2 d numbers a sync, to one
-    worker.
+    partner, or with one that is not finite, is a pair by itself. Sends d numbers a sync, to one
+    worker: z = coupling phi + outer_lr (x - phi), as what m_i gains is outer_lr (x_i - phi_i) +
+    (z_j - z_i) / 2.
 
     Args:
         axis: the workers' axis.
@@ -59,7 +60,7 @@ def noloco(
         momentum: the decay of m, in [0, 1].
         coupling: the pull to the pair's mean, in [0, 1]; the code read has it equal to `outer_lr`.
         seed: decides the pairs.
-        compress: how phi and x - phi travel, "int8" or "bf16"; None for as they are.
+        compress: how z travels, "int8" or "bf16"; None for as it is.
 
     Raises:
         ValueError: if `period` < 1, or a coefficient is outside its range.
@@ -88,8 +89,8 @@ def noloco(
     def act_on(rounds):
         def act(x, state, extra):
             apart = jax.tree.map(jnp.subtract, wide(x), state.slow)
-            message, own = wire.send((state.slow, apart), extra.step)
-            none = jnp.int32(-1)
+            z = jax.tree.map(lambda phi, d: coupling * phi + outer_lr * d, state.slow, apart)
+            message, own = wire.send(z, extra.step)
 
             def visit(carry, arrived, sender, weight):
                 del weight
@@ -97,14 +98,10 @@ def noloco(
                 met = (sender >= 0) & base.healthy(theirs)
                 return choose(met, (theirs, sender), carry)
 
-            start = own, none
-            (slow, change), partner = mixing.fold(visit, start, message, rounds, axis, extra.step)
-
-            def outer(m, phi, their_phi, moved, they_moved):
-                pull = coupling * (their_phi - phi) / 2  # towards the mean of the pair
-                return momentum * m + outer_lr * (moved + they_moved) / 2 + pull
-
-            m = jax.tree.map(outer, state.momentum, own[0], slow, own[1], change)
+            start = own, jnp.int32(-1)
+            theirs, partner = mixing.fold(visit, start, message, rounds, axis, extra.step)
+            outer = lambda m, d, own, theirs: momentum * m + outer_lr * d + (theirs - own) / 2
+            m = jax.tree.map(outer, state.momentum, apart, own, theirs)
             phi = jax.tree.map(jnp.add, state.slow, m)
             m, phi = choose(base.healthy((m, phi)), (m, phi), (state.momentum, state.slow))
             x = jax.tree.map(lambda x, p: p.astype(x.dtype), x, phi)

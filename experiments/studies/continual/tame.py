@@ -21,14 +21,14 @@ import optax
 from jax import lax
 
 from experiments import cli
-from experiments.arguments import POSITIVE
+from experiments.arguments import POSITIVE, images
 from experiments.seeds import spread
 from experiments.studies.continual import frame
 from experiments.studies.continual.selector import BATCH, loss, make_end
 from jaxdist import pictures
 from jaxdist.checks import check_integer
 from jaxdist.continual import LossShiftDetector, Stream, buffers, split
-from jaxdist.data import digits, normalize
+from jaxdist.data import normalize
 from jaxdist.models import Model, mlp
 
 VISITS = (0, 1, 2, 1, 3, 4)
@@ -66,10 +66,14 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = frame.parser("tame", __doc__, seeds=[*range(5)], epochs=20, window=35)
     parser.add_argument("--epochs", type=POSITIVE, help="of each visit")
     parser.add_argument("--window", type=POSITIVE, help="of the detector")
+    parser.add_argument("--data", default="digits", help="\"idx(path='FOLDER')\", of ten classes")
     args = parser.parse_args(argv)
     with cli.clean_errors(traceback=False):
         frame.begin(args, seeds=[0, 1])
-        stream = split(digits(), tasks=5, scenario="domain")
+        dataset = images(args.data)
+        if dataset.num_classes != 10:
+            raise ValueError(f"--data has {dataset.num_classes} classes: allowed are 10")
+        stream = split(dataset, tasks=5, scenario="domain")
         steps = args.epochs * (int(stream.sizes.min()) // BATCH)
         check_integer("--window", args.window, 1, steps, ", the batches of a visit")
         model, chooser = (mlp(stream.x.shape[2:], n, widths=(100, 100)) for n in (2, EXPERTS))

@@ -1,7 +1,7 @@
 """Penalties under distributed rules: `python -m experiments.studies.continual.workers`.
 
 Eight workers learn digits whose pixels come in another order in each task, under each rule, and
-with each of three penalties: none, that of EWC, and that of SI. All workers have the same memory of
+without a penalty or with that of EWC, SI or DCO. All workers have the same memory of
 earlier tasks. At the end of a task it is made at the mean of their models, where the next begins.
 
 DIR gets `workers.md`, `workers.json` and `workers.png`: the mean accuracy at the end, backward
@@ -24,6 +24,7 @@ from experiments.studies.continual import frame
 from jaxdist import Workers, pictures, rules, stacked
 from jaxdist import continual as cl
 from jaxdist.config import read_component
+from jaxdist.continual.directions import directions, fit_directions, new_units, remember
 from jaxdist.data import digits, normalize
 from jaxdist.losses import cross_entropy
 from jaxdist.models import mlp
@@ -31,8 +32,9 @@ from jaxdist.traffic import Traffic
 
 WORKERS, BATCH = 8, 4
 OPTIMIZER = optax.sgd(5e-3, momentum=0.9)
-SI, EWC = 6.0, 30.0  # strengths
-PENALTIES = ("none", "ewc", "si")
+SI, EWC, DCO = 6.0, 30.0, 10.0  # strengths
+UNITS = 250  # of DCO, for each task
+PENALTIES = ("none", "ewc", "si", "dco")
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -48,8 +50,9 @@ def main(argv: Sequence[str] | None = None) -> None:
         frame.begin(args, seeds=[0], tasks=2, epochs=1, rules=["local_sgd(period=8)"])
         stream, rows, found = cl.permuted(digits(), tasks=args.tasks), [], {}
         for rule in args.rules:
-            learn, sent = make_learn(rule, stream, args.epochs)
+            made = [make_learn(rule, stream, args.epochs, directed) for directed in (False, True)]
             for penalty in PENALTIES:
+                learn, sent = made[penalty == "dco"]
                 R = np.stack([learn(penalty, seed) for seed in args.seeds])
                 found[f"{rule}, {penalty}"] = R
                 accuracy, backward = cl.metrics.accuracy(R), cl.metrics.backward_transfer(R)
@@ -61,15 +64,19 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def make_learn(
-    rule: str, stream: cl.Stream, epochs: int
+    rule: str, stream: cl.Stream, epochs: int, directed: bool
 ) -> tuple[Callable[[str, int], np.ndarray], int]:
     """`learn(penalty, seed) -> R [T, T]`, and the bytes that a worker sends in all tasks.
 
-    The penalty of SI stands for all of them: its memory is empty, or of the weights of EWC.
+    The penalty is that of DCO if `directed`, whose directions are searched around the mean model.
+    Else that of SI stands for the others: its memory is empty, or of the weights of EWC.
     """
     workers = Workers.create(WORKERS, devices=jax.devices()[:1])
     chosen = read_component(f"rule={rule}")[1]
-    optimizer = cl.synaptic_intelligence(OPTIMIZER, strength=SI)
+    kind, optimizer = cl.quadratic(), cl.synaptic_intelligence(OPTIMIZER, strength=SI)
+    if directed:
+        kind = directions(tasks=stream.tasks - 1, units=UNITS)
+        optimizer = optax.chain(cl.add_penalty(kind, strength=DCO, clip_norm=1.0), OPTIMIZER)
     tx = rules.compose(optimizer, chosen.factory, workers.axis, **chosen.options())
     model = mlp(stream.x.shape[2:], stream.outputs, widths=(100, 100), bias=False)
     x, test_x = (normalize(x, stream.mean, stream.std) for x in (stream.x, stream.test_x))
@@ -95,24 +102,34 @@ def make_learn(
         return own[0], cl.with_memory(jax.vmap(tx.init)(own[0]), own[1])
 
     @jax.jit
-    def end(params, state, x, y):
-        """Their mean model, its accuracies, and the memories of EWC and SI."""
-        mean = stacked.mean(params)
-        right = jax.vmap(lambda x: logits(mean, x).argmax(-1))(test_x) == stream.test_y
-        close = lambda state, params: cl.consolidate(state, params, axis="w")
-        closed = jax.vmap(close, axis_name="w")(state, params)
-        first = lambda tree: jax.tree.map(lambda a: a[0], tree)
-        weight = cl.fisher(logits, mean, (x, y, num))
-        weight = jax.tree.map(lambda w: EWC / SI * w, weight)
-        ewc = cl.merge(first(cl.memory_of(state)), weight, mean)
-        return mean, right.mean(1), {"ewc": ewc, "si": first(cl.memory_of(closed))}
+    def accuracies(mean):
+        return (jax.vmap(lambda x: logits(mean, x).argmax(-1))(test_x) == stream.test_y).mean(1)
+
+    @jax.jit
+    def memories(mean, memory, own, task, key):
+        """What each penalty remembers after a task."""
+        inputs, y = x[task], jnp.asarray(stream.y)[task]
+
+        def grad(params, key):
+            rows = jax.random.randint(key, (WORKERS * BATCH,), 0, num)
+            return jax.grad(lambda w: cross_entropy(logits(w, inputs[rows]), y[rows]))(params)
+
+        if directed:
+            first, key = jax.random.split(key)
+            start = new_units(first, UNITS, mean)
+            u, v, *_ = fit_directions(grad, mean, mean, start, key=key, gradients=32)
+            return {"dco": remember(memory, task, u, v, mean)}
+        close = lambda params, state: cl.memory_of(cl.consolidate(state, params, axis="w"))
+        si = jax.tree.map(lambda a: a[0], jax.vmap(close, axis_name="w")(*own))
+        weight = jax.tree.map(lambda w: EWC / SI * w, cl.fisher(logits, mean, (inputs, y, num)))
+        return {"ewc": cl.merge(memory, weight, mean), "si": si}
 
     train = workers.spmd(train)
 
     def learn(penalty, seed):
         params, _ = model.init(jax.random.key(seed))
         rng, t, R = np.random.default_rng(seed), jnp.int32(0), []
-        empty = memory = cl.quadratic().empty(params)
+        memory = kind.empty(params)
         for task in range(stream.tasks):
             size = num // (WORKERS * BATCH) * WORKERS * BATCH
             rows = np.stack([rng.permutation(num)[:size] for _ in range(epochs)])
@@ -120,9 +137,11 @@ def make_learn(
             of_task = x[task], jnp.asarray(stream.y[task])
             batches = workers.put(tuple(a[rows] for a in of_task))
             t, own = train(t, *workers.put(begin(params, memory)), *batches)
-            params, right, memories = end(*own, *of_task)
-            memory = memories.get(penalty, empty)
-            R.append(right)
+            params = stacked.mean(own[0])
+            R.append(accuracies(params))
+            if penalty != "none" and task < stream.tasks - 1:
+                key = jax.random.fold_in(jax.random.key(seed), task)
+                memory = memories(params, memory, own, task, key)[penalty]
         return np.stack(R)
 
     params = jax.eval_shape(lambda: model.init(jax.random.key(0))[0])

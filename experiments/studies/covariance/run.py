@@ -5,12 +5,15 @@ A network of two convolutions learns digits of 16 x 16 pixels, and textures: noi
 along one of eight directions, whose pixels have the same mean and variance in every class. Its
 dense layer gets the mean of the 16 channels, the square root of their covariance (iSQRT-COV, 136
 numbers), or, to see what more numbers do by themselves, the mean of 136 channels. The table has the
-test accuracy after a short and after a longer training. `--data FOLDER` puts images of your own in
-place of the digits. DIR gets table, picture and networks.
+test accuracy after a short and after a longer training, each at the best of three rates on held-out
+examples. `--data FOLDER` puts images of your own in place of the digits. DIR gets table,
+picture and networks.
 """
 
+import dataclasses
 import functools
 from collections.abc import Sequence
+from typing import Any
 
 import jax
 import numpy as np
@@ -22,7 +25,8 @@ from jaxdist.models.isqrt_cov import global_mean
 from jaxdist.tasks import Task, classification
 
 SIDE, ANGLES = 16, 8
-STEPS = (150, 400)
+STEPS, RATES = (150, 400), (3e-3, 1e-2, 3e-2)
+TUNING = 1000  # the seed that rates are chosen with
 CHANNELS, PAIRS = 16, 136  # two channels, or one and itself, have a covariance
 POOLS = ("mean", f"mean of {PAIRS}", "covariance")
 ROWS = tuple(f"{images}, {pool}" for images in ("images", "textures") for pool in POOLS)
@@ -80,6 +84,16 @@ def learned(pool: str, dataset: Dataset) -> Task:
     return classification(functional(lambda rngs: Net(*sizes, pool, rngs)), dataset)
 
 
+def tuned(trial: fitting.Trial, name: str, task: Task, examples: Any, steps: int) -> float:
+    """The rate that is best on every tenth training example, after learning from the others."""
+    if trial.smoke:
+        return RATES[0]
+    trial = dataclasses.replace(trial, seed=TUNING, folder=trial.folder.with_name("tuning"))
+    held, rest = zip(*((x[::10], np.delete(x, np.s_[::10], 0)) for x in examples), strict=True)
+    fit = lambda rate: trial.fit(f"{name}_{rate}", task, rest, steps=steps, rate=rate)
+    return max(RATES, key=lambda rate: fitting.judge(task, fit(rate), held)["accuracy"])
+
+
 def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     """The test accuracies of one way to pool."""
     images, pool = row.split(", ")
@@ -89,7 +103,8 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     found = {}
     for steps in STEPS:
         name = f"{row.replace(', ', '_').replace(' ', '_')}_{steps}"
-        point = trial.fit(name, task, examples, steps=steps, rate=3e-3)
+        rate = tuned(trial, name, task, examples, steps)
+        point = trial.fit(name, task, examples, steps=steps, rate=rate)
         found[f"{steps} steps"] = fitting.judge(task, point, test)["accuracy"]
     return found
 

@@ -4,7 +4,10 @@ A network learns pairs of classes of `--data` (of digits 0 or 1, 2 or 3, ...) fr
 images. Then it gets a new head and learns the classes themselves from `--labels` images of each: as
 it is, and with each regulariser of fine-tuning. The strength of each is the best of `STRENGTHS` on
 training images that have no label here, with seeds that are not among those compared. DIR gets a
-table, a picture and the accuracies.
+table, a picture and the accuracies; the same command again goes on with the method that it was at.
+
+`--model reader` is a small language model, which has learned to tell each pixel from those before
+it and has seen no label: the kind of network that these regularisers were made for.
 """
 
 import argparse
@@ -17,16 +20,17 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from experiments import cli
+from experiments import cli, fitting, panels
 from experiments.arguments import DATA, POSITIVE, at_least, images
 from experiments.seeds import spread
-from jaxdist import continual, files, pictures, tasks
+from experiments.studies.fine_tuning import reader
+from jaxdist import continual, files, tasks
 from jaxdist.adversarial import objectives
 from jaxdist.config import read_component
 from jaxdist.data import ArraySource, Dataset, Source, image_dataset
 from jaxdist.models import Model
 from jaxdist.tasks import Task
-from jaxdist.training import metrics
+from jaxdist.training import Point, metrics, record
 
 STRENGTHS: dict[str, tuple[float, ...]] = {
     "scratch": (0.0,),
@@ -37,7 +41,7 @@ STRENGTHS: dict[str, tuple[float, ...]] = {
     "lnsr": (0.01, 0.1, 1.0),
 }
 """Of each method: the weight of its penalty, or the part that mixout exchanges."""
-SIGMA = 0.1  # of LNSR's noise on the output of the first layer
+SIGMA = 0.05  # of LNSR's noise on the output of the first layer
 EPSILON = 0.1  # within which SMART looks for another answer, in pixels of [0, 1]
 TUNING = (1000, 1001)
 """The seeds that strengths are chosen with."""
@@ -61,7 +65,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     )
     parser.add_argument("--workdir", required=True, type=cli.path, help="folder for the results")
     parser.add_argument("--data", default="digits", help=DATA)
-    parser.add_argument("--model", default="cnn", help="'resnet20(width=8)', of images")
+    parser.add_argument("--model", default="cnn", help="'resnet20(width=8)', of images; or reader")
     parser.add_argument("--seeds", type=int, nargs="+", default=[0], help="labels and a head each")
     parser.add_argument("--labels", type=POSITIVE, default=3, help="images of a class")
     parser.add_argument("--steps", type=POSITIVE, default=100, help="of Adam")
@@ -71,26 +75,18 @@ def main(argv: Sequence[str] | None = None) -> None:
     with cli.clean_errors(traceback=False):
         cli.check_seeds([*args.seeds, *TUNING])
         cli.start(1)
-        args.workdir.mkdir(parents=True, exist_ok=True)
         found = compare(args)
-        as_json = {name: each._asdict() for name, each in found.items()}
-        metrics.write_json(args.workdir / "fine_tuning.json", as_json)
         files.write_atomically(args.workdir / "fine_tuning.md", text := table(found))
         draw(found, args.workdir / "fine_tuning.png")
         print(f"\n{text}")
 
 
 def compare(args: argparse.Namespace) -> dict[str, Found]:
-    """Learns the pairs, then the classes by each method."""
+    """Learns the classes by each method that the folder has no numbers of."""
     steps, rate = 3 if args.smoke else args.steps, args.learning_rate
-    make, new = read_component(f"model={args.model}")[1], images(args.data)
-    old = paired(new)
-    old_model, model = (make(each.input_shape, each.num_classes) for each in (old, new))
+    new = images(args.data)
+    model, learned = pretrained(args, new)
     task = tasks.classification(model, new)
-
-    many = np.random.default_rng(0).integers(0, len(old.train), (5 * steps, 64))
-    learn = make_fit("plain", 0.0, old_model, old, len(many), rate)
-    learned = learn(*old_model.init(jax.random.key(0)), many, jax.random.key(1))
 
     def fitted(fit: Fit, method: str, seed: int) -> tuple[Any, Any]:
         """The model that a method makes of the seed's labels and head."""
@@ -106,8 +102,11 @@ def compare(args: argparse.Namespace) -> dict[str, Found]:
         rest = np.setdiff1d(np.arange(len(new.train)), few)
         return accuracy(task, fitted(fit, method, seed), new.train[rest])
 
-    found = {}
+    file = args.workdir / "fine_tuning.json"
+    found = {name: Found(**each) for name, each in (record.read_json(file) or {}).items()}
     for method, strengths in STRENGTHS.items():
+        if method in found:
+            continue
         fits = {s: make_fit(method, s, model, new, steps, rate) for s in strengths}
         tried = {s: np.mean([validated(fit, method, n) for n in TUNING]) for s, fit in fits.items()}
         best = max(tried, key=tried.__getitem__)
@@ -115,9 +114,27 @@ def compare(args: argparse.Namespace) -> dict[str, Found]:
         test = new.test[np.arange(len(new.test))]
         tested = [[accuracy(task, each, test, moved) for each in models] for moved in (0, 1)]
         found[method] = Found(best, *tested)
+        metrics.write_json(file, {name: each._asdict() for name, each in found.items()})
         shown = ", ".join(f"{strength:g}: {each:.2%}" for strength, each in tried.items())
         print(f"{method:8} {spread(tested[0], 100, ' %')} (validation: {shown})", flush=True)
     return found
+
+
+def pretrained(args: argparse.Namespace, dataset: Dataset) -> tuple[Model, Point]:
+    """The network that is to learn the classes, and what it has learned before."""
+    if args.model == "reader":
+        model, task = reader.classifier(dataset), reader.pretraining(dataset)
+        given = {"steps": 1200, "rate": 3e-3, "batch_size": 32}
+    else:
+        make, pairs = read_component(f"model={args.model}")[1], paired(dataset)
+        model, before = (make(each.input_shape, each.num_classes) for each in (dataset, pairs))
+        dataset, task = pairs, tasks.classification(before, pairs)
+        given = {"steps": 500, "rate": 1e-3}
+    names = ("data", "model", "seeds", "labels", "steps", "learning_rate", "smoke")
+    fitting.claim(args.workdir, {name: getattr(args, name) for name in names})
+    trial = fitting.Trial(0, args.workdir, args.smoke)
+    examples = dataset.train[np.arange(len(dataset.train))]
+    return model, trial.fit("pretrained", task, examples, **given)
 
 
 def paired(dataset: Dataset) -> Dataset:
@@ -185,7 +202,7 @@ def accuracy(task: Task, point: tuple[Any, Any], batch: Any, moved: int = 0) -> 
     """The accuracy on images that are moved to the right by so many pixels."""
     x, y = batch
     x = np.pad(x, [(0, 0), (0, 0), (moved, 0), (0, 0)])[:, :, : x.shape[2]]
-    return float(task.measure(*point, (x, y))["accuracy"].mean())
+    return fitting.judge(task, point, (x, y))["accuracy"]
 
 
 def table(found: Mapping[str, Found]) -> str:
@@ -205,15 +222,9 @@ def table(found: Mapping[str, Found]) -> str:
 
 
 def draw(found: Mapping[str, Found], path: Any) -> None:
-    """A point for the accuracy of each seed, a line for their mean."""
-    with pictures.figure(path, pictures.WIDTHS["column"], 2) as figure:
-        axes = figure.subplots()
-        for i, each in enumerate(found.values()):
-            values = 100 * np.array(each.test)
-            axes.plot(np.full(len(values), i), values, "o", color=pictures.COLORS[i], alpha=0.5)
-            axes.plot([i - 0.3, i + 0.3], [values.mean()] * 2, color=pictures.COLORS[i])
-        axes.set_xticks(range(len(found)), [*found])
-        axes.set_ylabel("test accuracy (%)")
+    """A point for the accuracies of each seed, and their means."""
+    percent = lambda of: {"as they are": 100 * np.array(of.test), "moved": 100 * np.array(of.moved)}
+    panels.dots({name: percent(of) for name, of in found.items()}, path, "test accuracy (%)")
 
 
 if __name__ == "__main__":

@@ -4,8 +4,9 @@
 Of 1,000 drawn images the class is known, and of a few which pixels are of it. Small networks learn
 the classes. Maps of what they go by, averaged, become masks of all images, from which a U-Net
 learns before it gets the few true ones. The table says how good these masks are, and has the mean
-IoU on test images, beside that of U-Nets that begin at random, or know the classes alone. DIR gets
-table, picture and networks.
+IoU on test images, beside that of U-Nets that begin at random, or know the classes alone. The rows
+of explainers say how well the maps of one network, and their mean over four, cover the objects.
+DIR gets table, picture and networks.
 """
 
 import functools
@@ -29,7 +30,13 @@ from jaxdist.training import Point
 FEW = 20, 80  # true masks
 WIDTH, DOWN = 12, ("down1", "down2", "middle")  # of the U-Net: the layers of its way down
 MEMBERS = {"maps of one": 1, "maps of four": 4}
-ROWS = ("from scratch", "classes", *MEMBERS)
+MASKING = explain.smooth_grad(samples=5)
+EXPLAINERS = {
+    "SmoothGrad": explain.smooth_grad(samples=20),
+    "Grad-CAM": explain.grad_cam(),
+    "LIME": explain.lime(),
+}
+ROWS = ("from scratch", "classes", *MEMBERS, *EXPLAINERS)
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -81,26 +88,37 @@ def classifying(shape: tuple[int, ...], classes: int) -> tuple[Model, tasks.Task
         head = jnp.zeros((4 * WIDTH, classes))  # for the mean and the maximum of 2 WIDTH channels
         return {name: params[name] for name in DOWN} | {"head": head}, state
 
-    def apply(params, state, x, train, key=None):
+    def stages(params, state, x):
+        maps = []
         for name in DOWN:
-            x = x if name == DOWN[0] else max_pool(x)
             kernel, bias = params[name]["kernel"], params[name]["bias"]
-            x = jax.nn.relu(convolve(x, kernel, (1, 1), "SAME") + bias[None, None, None])
-        return jnp.concatenate([x.mean((1, 2)), x.max((1, 2))], -1) @ params["head"], state
+            h = convolve(max_pool(maps[-1]) if maps else x, kernel, (1, 1), "SAME")
+            maps.append(jax.nn.relu(h + bias[None, None, None]))
+        return tuple(maps)
 
-    model = Model(init, apply)
+    def finish(params, state, h):
+        return jnp.concatenate([h.mean((1, 2)), h.max((1, 2))], -1) @ params["head"]
+
+    def apply(params, state, x, train, key=None):
+        return finish(params, state, stages(params, state, x)[-1]), state
+
+    model = Model(init, apply, stages=stages, finish=finish)
     return model, tasks.classification(model, described(shape, classes))
 
 
-@functools.partial(jax.jit, static_argnames="classes")
+@functools.partial(jax.jit, static_argnames=("classes", "explainer"))
 def maps_of(
-    points: Sequence[Point], x: jax.Array, labels: jax.Array, key: jax.Array, classes: int
+    points: Sequence[Point],
+    x: jax.Array,
+    labels: jax.Array,
+    key: jax.Array,
+    classes: int,
+    explainer: explain.Explainer,
 ) -> jax.Array:
     """What the networks go by, on average, `[N, H, W]`."""
     model, _ = classifying(x.shape[1:], classes)
     known = described(x.shape[1:], classes)
     views = [explain.view(model, *point, mean=known.mean, std=known.std) for point in points]
-    explainer = explain.smooth_grad(samples=5)
     return explain.consensus(explainer, views, x / jnp.float32(255), labels, key=key)
 
 
@@ -118,6 +136,14 @@ def masks_of(maps: np.ndarray, labels: np.ndarray) -> np.ndarray:
     return np.select([high, low], [labels[:, None, None], 0], IGNORED)
 
 
+def covered(maps: np.ndarray, objects: np.ndarray) -> float:
+    """The IoU of maps and objects `[N, H, W]`, at the threshold that is best on the first 20."""
+    smooth = np.asarray(explain.unit(ndimage.uniform_filter(maps, (1, 3, 3))))
+    iou = lambda at, part: jaccard_score(objects[part].ravel(), smooth[part].ravel() >= at)
+    best = max(np.arange(1, 10) / 10, key=lambda at: iou(at, np.s_[: min(FEW)]))
+    return iou(best, np.s_[min(FEW) :])
+
+
 def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     """How good a U-Net is after few true masks, by what it learned before."""
     (x, y), test = data_of(trial)
@@ -131,13 +157,20 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
         _, learned = classifying(shape, classes)
         return trial.fit(f"member_{i}", learned, (x, labels), steps=400, rate=1e-2, batch_size=32)
 
+    if row in EXPLAINERS:
+        few, key = np.s_[: max(FEW)], jax.random.key(trial.seed)
+        given, keys = (x[few], labels[few]), enumerate(jax.random.split(key, 4))
+        each = [maps_of([member(i)], *given, key, classes, EXPLAINERS[row]) for i, key in keys]
+        alone = np.mean([covered(maps, y[few] > 0) for maps in each])
+        return {"map of one": alone, "consensus": covered(np.mean(each, 0), y[few] > 0)}
+
     start, name = None, row.replace(" ", "_")
     if row != "from scratch":
         params, state = task.init(jax.random.key(trial.seed))
         start = Point(params | {layer: member(0).params[layer] for layer in DOWN}, state)
     if row in MEMBERS:
         points = [member(i) for i in range(MEMBERS[row])]
-        maps = maps_of(points, x, labels, jax.random.key(trial.seed), classes)
+        maps = maps_of(points, x, labels, jax.random.key(trial.seed), classes, MASKING)
         made = masks_of(np.asarray(maps), labels)
         found["IoU of objects"] = jaccard_score((y > 0).ravel(), (made > 0).ravel())
         given = {"steps": 800, "rate": 5e-3, "batch_size": 32, "start": start}

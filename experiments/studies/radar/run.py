@@ -1,9 +1,10 @@
 """Radar cubes that are searched, then segmented: `python -m experiments.studies.radar.run
 --workdir DIR`.
 
-A small network finds the middles of objects, and two more see 16 x 16 bins around each of them:
-they say which bins are of which class, seen from above (range and angle), and over range and
-Doppler. The others are U-Nets that see whole cubes, or the mean over the axis that a view lacks.
+A small network finds the middles of objects, and two more see 16 x 16 bins around each of them,
+with a summary of the axis that their view lacks: they say which bins are of which class, seen from
+above (range and angle), and over range and Doppler. The others are U-Nets that see whole cubes,
+the mean over that axis, or the same summary.
 The table has the mean IoU of both views and what an answer costs, also without 40 % of the weights.
 DIR gets table, picture and networks.
 """
@@ -31,9 +32,9 @@ from jaxdist.training import Point
 VIEWS = {"ra": (0, 1), "rd": (0, 2)}  # the axes of a cube that each has
 IN_WINDOWS = {"ra": 2, "rd": 1}  # how many of them end where a window does
 OBJECTS = 4  # that are looked at
-SEARCHED, WHOLE, NARROW, PRUNED = "found, then segmented", "U-Net", "narrow U-Net", ", pruned"
-MEANS = "U-Net of mean views"
-ROWS = (SEARCHED, SEARCHED + PRUNED, WHOLE, WHOLE + PRUNED, NARROW, MEANS)
+SEARCHED, WHOLE, PRUNED = "found, then segmented", "U-Net", ", pruned"
+MEANS, NARROW = "U-Net of mean views", "narrow U-Net of summaries"
+ROWS = (SEARCHED, SEARCHED + PRUNED, WHOLE, WHOLE + PRUNED, MEANS, NARROW)
 WIDTHS = {SEARCHED: 8, WHOLE: 16, NARROW: 8, MEANS: 16}
 
 Cubes = tuple[np.ndarray, dict[str, np.ndarray]]
@@ -64,9 +65,18 @@ def data_of(trial: fitting.Trial) -> list[Cubes]:
     return [(above(x), y) for x, y in parts]
 
 
-def seen(cubes: jax.Array, view: str) -> jax.Array:
-    """Cubes `[B, R, A, D]` as images, whose channels are the axis that a view lacks."""
-    return cubes if view == "ra" else cubes.swapaxes(2, 3)
+def seen(cubes: jax.Array, view: str, way: str) -> jax.Array:
+    """Cubes `[B, R, A, D]` as images, whose channels are made of the axis that a view lacks.
+
+    A summary is the mean, the peak and the part above the noise: it says how far an echo is spread,
+    which tells its class, and not where, which does not.
+    """
+    x = cubes if view == "ra" else cubes.swapaxes(2, 3)
+    if way == WHOLE:
+        return x
+    if way == MEANS:
+        return x.mean(-1, keepdims=True)
+    return jnp.stack([4 * x.mean(-1), x.max(-1), 4 * (x > 0).mean(-1)], -1)  # of like sizes
 
 
 @functools.cache
@@ -112,7 +122,7 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     if way == SEARCHED:
         points, segment = searched(train, classes, fit, trial.rng("windows"))
     else:
-        points, segment = whole(train, classes, fit, WIDTHS[way], means=way == MEANS)
+        points, segment = whole(train, classes, fit, way)
     cubes, true = test
     found = jax.jit(jax.vmap(segment, (None, 0)))(points, cubes)
     scores = {}
@@ -127,13 +137,10 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     }
 
 
-def whole(
-    train: Cubes, classes: int, fit: Fit, width: int, means: bool
-) -> tuple[list[Point], Segment]:
-    """A U-Net for each view, which sees whole cubes, or their means over the axis that it lacks."""
-    task = lambda x: segmenting(x.shape[1:], classes, width)
-    see = lambda x, view: seen(x, view).mean(-1, keepdims=True) if means else seen(x, view)
-    name = f"{'means' if means else 'whole'}_{width}"
+def whole(train: Cubes, classes: int, fit: Fit, way: str) -> tuple[list[Point], Segment]:
+    """A U-Net for each view, which sees all bins."""
+    task = lambda x: segmenting(x.shape[1:], classes, WIDTHS[way])
+    see, name = functools.partial(seen, way=way), way.replace(" ", "_")
     cubes, classes_of = train
     points = []
     for view, y in classes_of.items():
@@ -159,24 +166,25 @@ def searched(
     size = cubes.shape[1:3]
     places = [middles(y) for y in classes_of["ra"]]
     heats = np.stack([heat(each, size) for each in places]).astype(np.float32)
-    points = [fit("middles", finding(cubes.shape[1:]), (cubes, heats), steps=300, batch_size=8)]
+    above = seen(cubes, "ra", SEARCHED)
+    points = [fit("middles", finding(above.shape[1:]), (above, heats), steps=300, batch_size=8)]
     # What is found is not quite the middle, and at times no object at all.
     near = [(i, at + rng.integers(-2, 3, 2)) for i, of in enumerate(places) for at in (*of, *of)]
     near += [(i, rng.integers(size)) for i in range(len(cubes))]
     windows = np.stack([cut(cubes[i], at) for i, at in near])
     for view, ends in IN_WINDOWS.items():
         y = np.stack([cut(classes_of[view][i], at[:ends], fill=IGNORED) for i, at in near])
-        x = seen(windows, view)
-        points.append(fit(f"windows_{view}", task(x), (x, y), steps=400, batch_size=16))
+        x = seen(windows, view, SEARCHED)
+        points.append(fit(f"windows_{view}", task(x), (x, y), steps=750, batch_size=16))
 
     def segment(points, cube):
         finder, *others = points
-        [odds] = finding(cube.shape).predict(*finder, (cube[None],))
+        [odds] = finding(above.shape[1:]).predict(*finder, (seen(cube[None], "ra", SEARCHED),))
         at, there = peaks(odds, OBJECTS)
         windows = jax.vmap(cut, (None, 0))(cube, at)
         found = {}
         for point, (view, ends) in zip(others, IN_WINDOWS.items(), strict=True):
-            x = seen(windows, view)
+            x = seen(windows, view, SEARCHED)
             p = jax.nn.softmax(task(x).predict(*point, (x,)))[..., 1:]
             shape = *(cube.shape[axis] for axis in VIEWS[view]), classes - 1
             p = jnp.where(there[:, None, None, None], p, 0)

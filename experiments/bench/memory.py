@@ -1,0 +1,58 @@
+"""What a rule adds to the memory of the trainer's step: `python -m experiments.bench.memory`.
+
+Compiles the step of a Transformer of 32 million parameters with AdamW for machines that are not
+there, as a run does it: one program, in which the sync is a branch. Its temporaries over those of
+the step without a rule are told in sizes of the model. The batch is small, 8 sequences of 63
+tokens, so that activations hide little. `bench.machines` has a step with next to none.
+"""
+
+import argparse
+import dataclasses
+
+import jax
+import optax
+
+from experiments import cli
+from experiments.bench import common
+from experiments.bench.machines import RULES
+from jaxdist import rules
+from jaxdist.config import build
+from jaxdist.preflight import target
+from jaxdist.preflight.programs import compile_step
+from jaxdist.training import Run
+
+MODEL = "model=transformer(width=512, depth=10, heads=8, scan=True)"
+
+
+def main() -> None:
+    """Prints a line for each machine and rule."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--on", nargs="+", default=["v5e:4x4", "h100:1x8"], help="machines")
+    parser.add_argument("--rules", nargs="+", choices=RULES, default=[*RULES], metavar="RULE")
+    args = parser.parse_args()
+    jax.config.update("jax_platforms", "cpu")  # the machines are not there
+    with cli.clean_errors(traceback=False):
+        config, found = cli.load("transformer", [MODEL], "local_sgd"), {}
+        optimizer = config.optimizer(config.learning_rate)
+        for machine in [target(name) for name in args.on]:
+            placed = dataclasses.replace(config, workers=len(machine.devices), batch_size=8)
+            run = build(placed, machine.devices)
+            alone = temporaries(run, optax.with_extra_args_support(optimizer))
+            print(f"{machine.name}, without a rule: {alone:.2f} models", flush=True)
+            for name in args.rules:
+                row = rules.row(name)
+                options = row.grouped(row.options(**RULES[name]), run.workers.groups)
+                tx = rules.compose(optimizer, name, run.workers.axis, **options)
+                more = found[f"{machine.name} {name}"] = round(temporaries(run, tx) - alone, 2)
+                print(f"{machine.name}, {name}: {more:+.2f}", flush=True)
+        common.finish("memory", temporaries_over_no_rule=found)
+
+
+def temporaries(run: Run, tx: optax.GradientTransformationExtraArgs) -> float:
+    """Of a run's step with this transformation, in sizes of the model."""
+    memory = compile_step(dataclasses.replace(run, tx=tx), "step").memory
+    return memory.temporaries / memory.parameters
+
+
+if __name__ == "__main__":
+    main()
