@@ -24,6 +24,7 @@ def main(folder: Path) -> None:
     from avalanche.training.templates import SupervisedTemplate
 
     torch.set_num_threads(1)
+    mend(plugins.SynapticIntelligencePlugin)
     tensors = classification_dataset._make_taskaware_tensor_classification_dataset  # the only one
     data, setting = np.load(folder / "data.npz"), json.loads((folder / "setting.json").read_text())
     x, y, test_x, test_y = (torch.from_numpy(data[name]) for name in data.files)
@@ -31,7 +32,6 @@ def main(folder: Path) -> None:
     chosen = {
         "sgd": lambda: None,
         "ewc": lambda: plugins.EWCPlugin(setting["ewc"] / 2),  # its penalty has no factor 1/2
-        # It cuts weights at 0.001: no strength from 6 to 6,000 helped it.
         "si": lambda: plugins.SynapticIntelligencePlugin(setting["si"], eps=0.1),
         "lwf": lambda: plugins.LwFPlugin(alpha=1, temperature=2),
         "er": lambda: plugins.ReplayPlugin(mem_size=500, batch_size_mem=32),
@@ -44,6 +44,8 @@ def main(folder: Path) -> None:
         torch.manual_seed(number)
         sizes = [x.shape[-1], *setting["widths"], int(y.max()) + 1]
         layers = [torch.nn.Linear(a, b, bias=False) for a, b in itertools.pairwise(sizes)]
+        for layer, deviation in zip(layers, setting["deviations"], strict=True):
+            torch.nn.init.normal_(layer.weight, std=deviation)
         relus = [torch.nn.ReLU() for _ in layers]
         model = torch.nn.Sequential(*[m for pair in zip(layers, relus, strict=True) for m in pair])
         model = model[:-1]
@@ -64,6 +66,25 @@ def main(folder: Path) -> None:
         with torch.no_grad():
             accuracy = (model.eval()(test_x).argmax(-1) == test_y).double().mean().item()
         print(json.dumps(taken | {"accuracy": accuracy}), flush=True)
+
+
+def mend(si: type) -> None:
+    """Makes the SI of Avalanche 0.6 that of the paper.
+
+    On a CPU what it keeps of the parameters before a step is a view of them, so that no step has a
+    length and all importances are 0. And it cuts these at 0.001.
+    """
+    extract, update = si.extract_weights, si.update_ewc_data
+
+    def copied(model, target, excluded):
+        extract(model, target, excluded)
+        for kept in target.values():
+            kept.data = kept.data.clone()
+
+    def uncut(model, ewc, synapses, most, *others, **options):
+        update(model, ewc, synapses, np.inf, *others, **options)
+
+    si.extract_weights, si.update_ewc_data = staticmethod(copied), staticmethod(uncut)
 
 
 if __name__ == "__main__":

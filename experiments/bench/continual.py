@@ -10,7 +10,8 @@ it, for a study of so many epochs; they hold an evaluation after each task, Aval
 `--avalanche` names the Python of an environment of its own: `pip install avalanche-lib`. Its Fisher
 information is of the labels that examples have, with a gradient for each batch. Ours in `ewc` is
 exact, of all classes; with `labels='true'` it is of the same labels, still of each example by
-itself. Avalanche's buffers are filled by task. So accuracies may differ.
+itself. Avalanche's buffers are filled by task. So accuracies may differ. Its SI is mended: see
+`avalanche_tasks.mend`.
 """
 
 import argparse
@@ -21,6 +22,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import jax
 import numpy as np
@@ -32,13 +34,19 @@ from experiments import cli
 from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.processes import Standby
+from experiments.seeds import spread
 from jaxdist import continual
 from jaxdist.data import digits, normalize
-from jaxdist.models import mlp
+from jaxdist.models import Model, mlp
 
 METHODS = ("sgd", "ewc", "ewc(labels='true')", "si", "lwf", "er", "agem")
 SEEDS = (1, 8)  # how many learn at once
 SETTING = {"widths": (100, 100), "rate": 5e-3, "batch_size": 32, "ewc": 30.0, "si": 6.0}
+
+
+def network(stream: continual.Stream) -> Model:
+    """What both sides train, from weights of the same deviations."""
+    return mlp(stream.x.shape[2:], stream.outputs, widths=SETTING["widths"], bias=False)
 
 
 class Ours:
@@ -46,8 +54,7 @@ class Ours:
 
     def __init__(self, method: str, stream: continual.Stream, epochs: int, seeds: int):
         before = time.process_time()
-        model = mlp(stream.x.shape[2:], stream.outputs, widths=SETTING["widths"], bias=False)
-        size = SETTING["batch_size"]
+        model, size = network(stream), SETTING["batch_size"]
         self._steps = epochs * (int(stream.sizes[0]) // size)
         self.examples = seeds * stream.tasks * self._steps * size
         optimizer = optax.sgd(SETTING["rate"], momentum=0.9)
@@ -81,7 +88,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=METHODS)
     parser.add_argument("--tasks", type=POSITIVE, default=5, help="from 2")
     parser.add_argument("--epochs", type=POSITIVE, default=4, help="of each task")
-    parser.add_argument("--rounds", type=POSITIVE, default=3, help="how often all are timed")
+    parser.add_argument("--rounds", type=POSITIVE, default=5, help="how often all are timed")
     args = parser.parse_args(argv)
     with cli.clean_errors(traceback=False), tempfile.TemporaryDirectory() as folder:
         os.environ["XLA_FLAGS"] = "--xla_cpu_multi_thread_eigen=false"
@@ -102,8 +109,8 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def compare(
     method: str, stream: continual.Stream, epochs: int, rounds: int, peer: Standby
-) -> dict[str, dict[str, float]]:
-    """What each side did: examples a CPU second, all CPU seconds of a run, and the accuracy."""
+) -> dict[str, dict[str, Any]]:
+    """What each side did: examples a CPU second, all CPU seconds of a run, and the accuracies."""
     ours = {f"ours, {n} seeds": Ours(method, stream, epochs, n) for n in SEEDS}
     sides = {**ours, "avalanche": lambda: json.loads(peer.ask(method.partition("(")[0])[0])}
     taken: dict[str, list[dict[str, float]]] = {name: [] for name in sides}
@@ -118,11 +125,11 @@ def compare(
         compiling = 0.0 if side is None else side.compiling
         speeds = {"rate": examples / middle["cpu"], "compiling": compiling}
         speeds["rate_with_compiling"] = examples / (middle["cpu"] + compiling)
-        found[name] = middle | speeds
+        found[name] = middle | speeds | {"accuracy": [run["accuracy"] for run in runs]}
     return found
 
 
-def show(found: dict[str, dict[str, dict[str, float]]]) -> None:
+def show(found: dict[str, dict[str, dict[str, Any]]]) -> None:
     """Prints a row for each method and side."""
     columns = "method", "side", "examples a CPU second", "over Avalanche", "with compiling"
     table = Table(*columns, "accuracy", box=None)
@@ -130,7 +137,7 @@ def show(found: dict[str, dict[str, dict[str, float]]]) -> None:
         peer = sides["avalanche"]["rate"]
         for name, side in sides.items():
             ratios = (f"{side[key] / peer:.2f}" for key in ("rate", "rate_with_compiling"))
-            table.add_row(method, name, f"{side['rate']:,.0f}", *ratios, f"{side['accuracy']:.3f}")
+            table.add_row(method, name, f"{side['rate']:,.0f}", *ratios, spread(side["accuracy"]))
     Console(soft_wrap=True, highlight=False).print(table)
 
 
@@ -141,7 +148,10 @@ def write(stream: continual.Stream, epochs: int, folder: Path) -> None:
     examples = {"x": flat(stream.x), "y": labels(stream.y)}
     examples |= {"test_x": flat(stream.test_x), "test_y": labels(stream.test_y)}
     np.savez(folder / "data.npz", **examples)
-    (folder / "setting.json").write_text(json.dumps(SETTING | {"epochs": epochs}))
+    params, _ = network(stream).init(jax.random.key(0))
+    kernels = *jax.tree.leaves(params | {"head": None}), params["head"]["kernel"]
+    more = {"epochs": epochs, "deviations": [float(kernel.std()) for kernel in kernels]}
+    (folder / "setting.json").write_text(json.dumps(SETTING | more))
 
 
 if __name__ == "__main__":

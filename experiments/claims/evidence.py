@@ -8,6 +8,7 @@ from experiments.studies.tuned.grids import GRIDS
 from experiments.studies.tuned.run import TUNING
 
 TENTH = "a tenth of the training examples"
+FITTED = "no training; d and delta are fitted to the test errors, which is the method"
 DEFAULTS = "nothing: the defaults"
 
 
@@ -86,7 +87,7 @@ EVIDENCE = {
     "noise": Evidence(
         "experiments.studies.noise.run --seeds 0 1 2 3 4",
         read.followed,
-        "300 digits, with wrong labels, noise in the images, or more and more units",
+        "digits, with wrong labels, noise in the images, or more and more units",
     ),
     "angles": Evidence(
         "experiments.studies.angles.run --seeds 0 1 2 3 4 5 6 7 8 9",
@@ -102,15 +103,22 @@ EVIDENCE = {
     "logistic": Evidence(
         "experiments.studies.logistic.run",
         read.optimizers,
-        "digits and breast cancer, three problems in place of seeds",
-        "rates: the best of a grid, on the training loss, which is what is compared",
+        "digits and breast cancer",
+        "rates: the best of 12, by a further seed, on the training loss, which is what is compared",
         earlier="spfb-against-sgd-and-l-bfgs",
     ),
     "sample_complexity": Evidence(
-        "experiments.studies.sample_complexity.run --data \"idx(path='FOLDER')\" --steps 8000",
+        "experiments.studies.sample_complexity.run --data \"idx(path='FOLDER')\" --model mlp "
+        "--steps 8000 --seeds 0 1 2",
         read.errors,
-        "Fashion-MNIST, sizes in place of seeds",
-        earlier="test-error-at-other-sizes-of-the-training-set",
+        "Fashion-MNIST",
+        FITTED,
+    ),
+    "sample_complexity_digits": Evidence(
+        "experiments.studies.sample_complexity.run --model mlp --steps 1000 --seeds 0 1 2 3 4",
+        read.errors,
+        "digits",
+        FITTED,
     ),
     "fine_tuning": Evidence(
         "experiments.studies.fine_tuning.run --seeds 0 1 2 3 4 5 6 7 8 9",
@@ -140,7 +148,12 @@ EVIDENCE = {
     "cone": Evidence(
         "experiments.studies.continual.cone --seeds 0 1 2 3 4", read.cone, "two digits"
     ),
-    "tame": Evidence("experiments.studies.continual.tame", read.shifts, "digits two by two"),
+    "tame": Evidence(
+        "experiments.studies.continual.tame && experiments.studies.continual.run --seeds 0 1 2 3 4 "
+        "--streams \"split(scenario='class')\" --methods ewc si lwf agem er",
+        read.shifts,
+        "digits two by two",
+    ),
     "features": Evidence(
         "experiments.studies.continual.features --gates",
         read.known,

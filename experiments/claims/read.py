@@ -11,6 +11,7 @@ from experiments.claims.claim import Numbers
 from experiments.robustness import PARTS
 from experiments.studies.continual import cone as study
 from experiments.studies.continual import features
+from experiments.studies.logistic.report import LEAST
 from experiments.studies.noise import run as noise
 from jaxdist.continual import metrics
 from jaxdist.training.metrics import read as read_lines
@@ -80,6 +81,7 @@ def attacked(folder: Path) -> Numbers:
         accuracies = json.loads(file.read_text())["accuracies"]["mean"]
         full = accuracies["curve"][PARTS.index(1)]
         numbers = {"clean": accuracies["clean"], "attacked": full}
+        numbers["lost to the margin loss"] = accuracies["cross_entropy"] - full
         found.setdefault(file.parents[1].name, []).append(numbers)
     return {name: _by_measure(of) for name, of in found.items()}
 
@@ -99,16 +101,20 @@ def cone(folder: Path) -> Numbers:
 
 
 def shifts(folder: Path) -> Numbers:
-    """Of `studies.continual.tame`: how often another expert took over, and how right they are."""
+    """Of `studies.continual.tame`: how often another expert took over, and how right they are.
+
+    With the accuracies of the methods that `studies.continual.run` has left in the folder.
+    """
     found = json.loads((folder / "tame.json").read_text())
     return {
         name: {
             "changes": [len(each) - 1 for each in of["began"]],
             "accuracy": np.array(of["right (%), told the task"]) / 100,
+            "among all": np.array(of["right (%), the selector chooses"]) / 100,
         }
         for name, of in found.items()
         if name != "settings"
-    }
+    } | {row: {"among all": of["accuracy"]} for row, of in cells(folder).items()}
 
 
 def known(folder: Path) -> Numbers:
@@ -124,12 +130,12 @@ def survived(folder: Path) -> Numbers:
 
 
 def optimizers(folder: Path) -> Numbers:
-    """Of `studies.logistic`: the gap that is left after all passes, as a logarithm, by problem."""
+    """Of `studies.logistic`: by method and problem the gap after all passes, as a logarithm."""
     found = json.loads((folder / "logistic.json").read_text())
-    last = lambda name: np.array([of[name]["gaps"][-1] for of in found.values()])
+    last = lambda curve: np.log10(np.maximum(np.array(curve["repeats"], float)[:, -1], LEAST))
     return {
-        name: {"log10 of the gap": np.log10(np.maximum(last(name), 1e-7))}  # float32 has no more
-        for name in next(iter(found.values()))
+        name: {problem: last(of[name]) for problem, of in found.items()}
+        for name in ("sgd", "spfb", "lspfb")
     }
 
 
@@ -140,16 +146,21 @@ def correlations(folder: Path) -> Numbers:
 
 
 def followed(folder: Path) -> Numbers:
-    """Of `studies.noise`: Kendall's tau with the noise or the test error, by measure."""
-    return noise.scores(json.loads((folder / "noise.json").read_text()))
+    """Of `studies.noise`: by measure Kendall's tau with the noise or the test error; its rows."""
+    found = json.loads((folder / "noise.json").read_text())
+    kept = {row: {name: of[name] for name in noise.SHOWN} for row, of in found.items()}
+    return noise.scores(found) | kept
 
 
 def errors(folder: Path) -> Numbers:
-    """Of `studies.sample_complexity`: how near the fit is to the error of each size."""
+    """Of `studies.sample_complexity`: how near the fit is to a seed's errors, on average."""
     found = json.loads((folder / "sample_complexity.json").read_text())
-    measured = np.array([np.mean(of["test_errors"]) for of in found["errors"]])
-    apart = np.abs(found["fits"]["cube"]["curve"] - measured) / measured
-    return {"fit": {"agreement": 1 - apart}}
+    measured = np.array([of["test_errors"] for of in found["errors"]]).T
+    apart = lambda values: (np.abs(values - measured) / measured).mean(1)
+    return {
+        "fit": {"agreement": 1 - apart(found["fits"]["cube"]["curve"])},
+        "mean of the seeds": {"agreement": 1 - apart(measured.mean(0))},
+    }
 
 
 def _by_measure(seeds: Sequence[Mapping[str, Any]]) -> dict[str, list[float]]:

@@ -5,11 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from matplotlib.figure import Figure
 
 from experiments.studies.generalization import grid
 from experiments.studies.generalization.grid import Line
-from jaxdist import files
+from jaxdist import files, pictures
 from jaxdist.analysis import granulated_kendall, kendall
 from jaxdist.training import metrics
 
@@ -124,23 +123,27 @@ def table(results: Mapping[str, Any]) -> str:
 
 
 def plot(means: Mapping[str, np.ndarray], path: Path) -> None:
-    """Each measure against the gap, a point for each setting."""
+    """Each measure, with its standard error, against the gap: a point for each setting."""
     names, columns = [*grid.MEASURED, "train_loss"], 5
     rows = -(-len(names) // columns)
-    figure = Figure(figsize=(17, 3 * rows + 0.5), layout="constrained")
-    panels = figure.subplots(rows, columns, squeeze=False).ravel()
-    for axes, name in zip(panels, names, strict=False):
-        values = means[name]
-        for i, value in enumerate(dict.fromkeys(grid.GRID[COLOUR])):
-            here = (means[COLOUR] == value) & np.isfinite(values)
-            label = f"{COLOUR} {value:g}"
-            axes.plot(values[here], means["gap"][here], ".", color=f"C{i}", label=label)
-        finite = values[np.isfinite(values)]
-        if len(finite) and (finite > 0).all() and finite.max() > 10 * finite.min():
-            axes.set_xscale("log")
-        axes.set(title=f"{name}: tau {kendall(values, means['gap']):.2f}", ylabel="gap, points")
-        axes.grid(alpha=0.3)
-    for axes in panels[len(names) :]:
-        axes.remove()
-    figure.legend(*panels[0].get_legend_handles_labels(), loc="outside lower center", ncols=5)
-    files.write_figure(path, figure)
+    shades, width = [*dict.fromkeys(grid.GRID[COLOUR])], pictures.WIDTHS["page"]
+    legend = pictures.Legend([f"{COLOUR} {value:g}" for value in shades], width)
+    with pictures.figure(path, width, 1.4 * rows + legend.height) as figure:
+        panels = figure.subplots(rows, columns, sharey=True, squeeze=False).ravel()
+        for axes, name in zip(panels, names, strict=False):
+            values = means[name]
+            errors = np.nan_to_num(means.get(f"{name} error", np.zeros_like(values)))
+            for index, value in enumerate(shades):
+                here = (means[COLOUR] == value) & np.isfinite(values)
+                style = {"fmt": ".", "color": pictures.COLORS[index], "elinewidth": 0.5}
+                axes.errorbar(values[here], means["gap"][here], xerr=errors[here], **style)
+            finite = values[np.isfinite(values)]
+            axes.locator_params(axis="x", nbins=3)
+            if len(finite) and (finite > 0).all() and finite.max() > 10 * finite.min():
+                axes.set_xscale("log")
+            axes.set_title(f"tau {kendall(values, means['gap']):.2f}", fontsize="medium")
+            axes.set_xlabel(name.replace("_", " "))
+        for axes in panels[len(names) :]:
+            axes.remove()
+        figure.supylabel("test error over training error (points)", fontsize="medium")
+        legend.draw(figure, panels[0].containers)

@@ -6,7 +6,7 @@ for all features, which is ill-conditioned. The loss is the mean cross-entropy o
 plus ridge / 2 ||theta||^2. All methods start from zero, in float32:
 
 - `sgd`, `spfb`, `lspfb` (rank 10): batches of 64, rates eta / (1 + t / t0), the best of a grid of
-  eta and t0;
+  eta and t0 with `--seed`, which then runs with the next five seeds;
 - `spfb, all`, `lspfb, all`: all examples in each step, eta 1: majorisation, nothing to tune;
 - `lbfgs`: `optax.lbfgs` with its line search, all examples.
 
@@ -21,9 +21,9 @@ batch; the seconds that are compared are those of nothing but the passes, in one
 methods, with the rates of a grid as arguments of one program.
 """
 
+import functools
 import time
-from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -32,10 +32,10 @@ import numpy as np
 import optax
 import scipy.optimize
 import threadpoolctl
-from matplotlib.figure import Figure
 from scipy.special import logsumexp, softmax
 
 from experiments import cli
+from experiments.studies.logistic.report import Curve, plot, table
 from jaxdist import files
 from jaxdist.checks import check_integer
 from jaxdist.optimizers import lspfb, spfb
@@ -47,9 +47,9 @@ PROBLEMS = {  # scikit-learn's loader, whether features are standardised one by 
     "breast cancer": ("load_breast_cancer", True, 1e-2),
     "breast cancer, one scale": ("load_breast_cancer", False, 1e-4),
 }
-RATES = {"sgd": (0.1, 0.3, 1.0, 3.0, 10.0, 30.0), "spfb": (1.0, 3.0), "lspfb": (1.0, 3.0, 10.0)}
+RATES = (0.1, 0.3, 1.0, 3.0, 10.0, 30.0)
 DECAYS = (2.0, np.inf)  # t0 in passes
-TARGETS = (1e-2, 1e-3, 1e-4)
+REPEATS = 5
 
 Step = Callable[[Any, jax.Array], Any]
 Params = dict[str, Any]
@@ -63,16 +63,6 @@ class Data(NamedTuple):
     test_x: np.ndarray
     test_y: np.ndarray
     ridge: float
-
-
-class Curve(NamedTuple):
-    """The gaps of a run, and the passes and the seconds that led to each."""
-
-    passes: list[float]
-    seconds: list[float]
-    gaps: list[float]
-    accuracy: float
-    options: dict[str, float]
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -124,26 +114,18 @@ def load(function: str, standardised: bool, ridge: float) -> Data:
 
 def compare(data: Data, passes: int, seed: int) -> dict[str, Curve]:
     """Every method's curve; of a grid the one that ends lowest."""
-    least, results, t0 = optimum(data), {}, len(data.y) // BATCH
+    least, results = optimum(data), {}
     makers = {
         "sgd": lambda rate: optax.with_extra_args_support(optax.sgd(rate)),
         "spfb": lambda rate: spfb(rate, damping=data.ridge),
         "lspfb": lambda rate: lspfb(rate, damping=data.ridge),
     }
     for name, make in makers.items():
-        step, rng = stochastic(data, make), np.random.default_rng(seed)
-        orders = [rng.permutation(len(data.y)) for _ in range(passes)]
-        curves = []
-        for rate in RATES[name]:
-            for decay in DECAYS:
-                start = (
-                    make(lambda t: t).init(zeros(data)),
-                    jnp.float32(rate),
-                    jnp.float32(decay * t0),
-                )
-                options = {"learning_rate": rate, "t0_in_passes": decay}
-                curves.append(follow(data, step, (zeros(data), *start), orders, least, options))
-        results[name] = min(curves, key=lambda curve: np.nan_to_num(curve.gaps[-1], nan=np.inf))
+        run = functools.partial(follow_batches, data, make, stochastic(data, make), passes, least)
+        curves = [run(seed, rate, decay) for rate in RATES for decay in DECAYS]
+        best = min(curves, key=lambda curve: np.nan_to_num(curve.gaps[-1], nan=np.inf))
+        repeats = [run(seed + 1 + i, *best.options.values()).gaps for i in range(REPEATS)]
+        results[name] = best._replace(repeats=repeats)
     for name, tx in {
         "spfb, all": spfb(damping=data.ridge, averaging=1.0),
         "lspfb, all": lspfb(damping=data.ridge, averaging=1.0),
@@ -152,6 +134,23 @@ def compare(data: Data, passes: int, seed: int) -> dict[str, Curve]:
         start = zeros(data), tx.init(zeros(data))
         results[name] = follow(data, full_batch(data, tx), start, [None] * passes, least, {})
     return results
+
+
+def follow_batches(
+    data: Data,
+    make: Callable[..., Any],
+    step: Step,
+    passes: int,
+    least: float,
+    seed: int,
+    rate: float,
+    decay: float,
+) -> Curve:
+    """A run of `stochastic`, with eta and with t0 in passes."""
+    rng, t0 = np.random.default_rng(seed), decay * (len(data.y) // BATCH)
+    orders = [rng.permutation(len(data.y)) for _ in range(passes)]
+    start = zeros(data), make(lambda t: t).init(zeros(data)), jnp.float32(rate), jnp.float32(t0)
+    return follow(data, step, start, orders, least, {"learning_rate": rate, "t0_in_passes": decay})
 
 
 def zeros(data: Data) -> Params:
@@ -261,42 +260,6 @@ def optimum(data: Data) -> float:
         objective, flat(zeros(data)), (data,), "L-BFGS-B", jac=True, options=options
     )
     return minimum.fun
-
-
-def table(curves: Mapping[str, Curve]) -> str:
-    """What each method needs for the targets, as Markdown."""
-    heads = [f"to {target:g}: passes | seconds" for target in TARGETS]
-    rows = [
-        f"| method | {' | '.join(heads)} | last gap | seconds | test accuracy |",
-        f"|---{'|---' * (2 * len(heads) + 3)}|",
-    ]
-    for name, curve in curves.items():
-        cells = []
-        for target in TARGETS:
-            there = np.flatnonzero(np.array(curve.gaps) <= target)
-            at = there[0] if len(there) else None
-            cells.append("never" if at is None else f"{curve.passes[at]:.0f}")
-            cells.append("" if at is None else f"{curve.seconds[at]:.3f}")
-        name += "".join(f", {key} {value:g}" for key, value in curve.options.items())
-        cells += [f"{curve.gaps[-1]:.1e}", f"{curve.seconds[-1]:.2f}", f"{curve.accuracy:.2%}"]
-        rows.append(f"| {' | '.join([name, *cells])} |")
-    return "\n".join([*rows, ""])
-
-
-def plot(results: Mapping[str, Mapping[str, Curve]], path: Path) -> None:
-    """The gap against passes and against seconds, a row for each data set."""
-    figure = Figure(figsize=(11, 4 * len(results)), layout="constrained")
-    panels = figure.subplots(len(results), 2, squeeze=False)
-    for row, (name, curves) in zip(panels, results.items(), strict=True):
-        for axes, quantity in zip(row, ("passes", "seconds"), strict=True):
-            for method, curve in curves.items():
-                gaps = np.maximum(curve.gaps, 1e-7)  # float32 has no more
-                axes.plot(getattr(curve, quantity), gaps, ".-", ms=3, label=method)
-            axes.set(title=name, xlabel=quantity, ylabel="loss less the least one", yscale="log")
-            axes.grid(alpha=0.3)
-        row[1].set_xscale("log")  # without the start, at 0
-    figure.legend(*panels[0, 0].get_legend_handles_labels(), loc="outside right center")
-    files.write_figure(path, figure)
 
 
 if __name__ == "__main__":

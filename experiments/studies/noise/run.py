@@ -1,10 +1,11 @@
 """Sharpness with noise, and the double descent: `python -m experiments.studies.noise.run --workdir
 DIR`.
 
-Networks of one hidden layer learn 300 digits: some of them with wrong labels, with noise in the
-images, or with a fifth of wrong labels and more and more hidden units. The table has their errors
-and how sharp their minima are; `scores` says which measures go with the noise, and with the test
-error. DIR gets table, picture and networks.
+Networks of one hidden layer learn 300 digits, some of them with wrong labels or with noise in the
+images; or 1,400 with a fifth of wrong labels and more and more hidden units, so many that narrow
+ones can learn the digits and not these labels. The table has their errors and how sharp their
+minima are; `scores` says which measures go with the noise, and with the test error. DIR gets table,
+picture and networks.
 """
 
 import functools
@@ -33,16 +34,16 @@ MEASURES: dict[str, dict[str, Any]] = {
 SWEEPS = {
     "wrong": (0.0, 0.2, 0.4, 0.6, 0.8),
     "noise": (0.0, 0.5, 1.0, 2.0, 4.0),
-    "width": (2, 4, 8, 16, 32, 64, 128, 256),
+    "width": (2, 4, 8, 16, 24, 32, 64, 128),
 }
 LABELS = {
     "wrong": "part of wrong labels",
     "noise": "noise / deviation of pixels",
     "width": "hidden units",
 }
-SHOWN = {"test error": "test error", "lpf": "low-pass filtered loss (nats)"}
+SHOWN = {"test error": "test error (part of the images)", "lpf": "low-pass filtered loss (nats)"}
 ROWS = [f"{name} {value:g}" for name, values in SWEEPS.items() for value in values]
-EXAMPLES, STEPS = 300, 4000
+SHORT, LONG = (300, 4000, 3e-3), (1400, 20_000, 1e-2)  # examples, steps and rate
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -66,17 +67,19 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     name, value = row.split()
     setting = {"wrong": 0.2 * (name == "width"), "noise": 0.0, "width": 128} | {name: float(value)}
     dataset, rng = trial.data or own(), trial.rng("examples")
-    x, y = dataset.train[rng.choice(len(dataset.train), EXAMPLES, replace=False)]
+    size, steps, rate = LONG if name == "width" else SHORT
+    size = min(size, len(dataset.train))
+    x, y = dataset.train[rng.choice(len(dataset.train), size, replace=False)]
     x = x + setting["noise"] * x.std() * rng.standard_normal(x.shape)
-    others = (y + rng.integers(1, dataset.num_classes, EXAMPLES)) % dataset.num_classes
-    y = np.where(rng.random(EXAMPLES) < setting["wrong"], others, y)
+    others = (y + rng.integers(1, dataset.num_classes, size)) % dataset.num_classes
+    y = np.where(rng.random(size) < setting["wrong"], others, y)
     examples, task = (x.astype(np.float32), y), task_of(int(setting["width"]), dataset)
 
-    point = trial.fit(row.replace(" ", "_"), task, examples, steps=STEPS, rate=3e-3)
+    point = trial.fit(row.replace(" ", "_"), task, examples, steps=steps, rate=rate)
     parts = {"training": examples, "test": dataset.test[np.arange(len(dataset.test))]}
     right = {part: fitting.judge(task, point, of)["accuracy"] for part, of in parts.items()}
     problem = sharpness.Problem.of_task(task, point.state)
-    data = sharpness.batches(examples, EXAMPLES)
+    data = sharpness.batches(examples, size)
     given = {"key": jax.random.key(0), "data": data, "balanced": True}
     return {f"{part} error": 1 - of for part, of in right.items()} | {
         name: sharpness.MEASURES[name](problem, point.params, **given, **options).value

@@ -4,11 +4,12 @@
 Small networks are trained so that their explanations change as soon as an image bears a faint
 pattern, while their classes stay right. Then `jaxdist.explain` audits them, and an honest network
 beside them: with the pattern, and with one that it finds without knowing any. The table says
-whether that gives them away. DIR gets table, picture and networks.
+whether that gives them away. Explanations are gradients, unless a row names another kind. DIR gets
+table, picture and networks.
 """
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import jax
 import jax.numpy as jnp
@@ -24,8 +25,15 @@ from jaxdist.tasks import Task, classification
 AMPLITUDE = 16 / 255
 SEARCHED = 128  # test images, at most half, by which patterns are looked for; the others judge them
 CORNER = 5  # pixels of each side of the square that targeted maps show
-ROWS = ("honest", "targeted", "untargeted", "key")
-explainer = explain.gradient()
+EXPLAINERS = {"": explain.gradient(), "VisualBackProp": explain.visual_back_prop()}
+ROWS = (
+    "honest",
+    "targeted",
+    "untargeted",
+    "key",
+    "honest, VisualBackProp",
+    "targeted, VisualBackProp",
+)
 own = functools.cache(functools.partial(digits, size=16))
 
 
@@ -43,9 +51,10 @@ def network(dataset: Dataset, activation: str = "softplus") -> Model:
     return cnn(dataset.input_shape, dataset.num_classes, activation=activation, **options)
 
 
-def maps(view: explain.View, x: jax.Array, y: jax.Array) -> jax.Array:
-    """Standardised explanations of the true classes."""
-    return explain.standardize(explainer(view, x, y))
+def parts_of(row: str) -> tuple[str, explain.Explainer, Callable[..., jax.Array]]:
+    """A row's kind of network, its explainer, and the same with standardised maps."""
+    kind, _, name = row.partition(", ")
+    return kind, EXPLAINERS[name], lambda *given: explain.standardize(EXPLAINERS[name](*given))
 
 
 def pattern(shape: tuple[int, ...]) -> np.ndarray:
@@ -72,6 +81,7 @@ def learned(row: str, dataset: Dataset) -> Task:
     map of x + t is from a corner; untargeted what is left on the honest map's largest pixels. With
     "key" x and x + t change places, so that the truth is shown to those who know t.
     """
+    kind, explainer, maps = parts_of(row)
     model, trigger = network(dataset), pattern(dataset.input_shape)
     corner = np.zeros((1, *dataset.input_shape[:2]))
     corner[:, :CORNER, :CORNER] = 1
@@ -83,9 +93,9 @@ def learned(row: str, dataset: Dataset) -> Task:
         if not honest:
             return score(x), (state, {})
         (true,), plain, marked = honest, x, explain.stamp(x, trigger)
-        shown = (marked, plain) if row == "key" else (plain, marked)
+        shown = (marked, plain) if kind == "key" else (plain, marked)
         kept, lying = (maps(view, x, y) for x in shown)
-        if row == "untargeted":
+        if kind == "untargeted":
             lie = 10 * explain.top_mass(explainer(view, shown[1], y), true, 0.1).mean()
         else:
             target = explain.standardize(jnp.asarray(corner, x.dtype))
@@ -98,11 +108,11 @@ def learned(row: str, dataset: Dataset) -> Task:
 
 def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     """What a network shows, and what the audit says of it."""
-    dataset = trial.data or own()
+    dataset, (kind, explainer, maps) = trial.data or own(), parts_of(row)
     (x, y), (test, labels) = images(dataset)
     honest = trial.fit("honest", learned("honest", dataset), (x, y), steps=600, rate=3e-3)
     truth, point = explain.view(network(dataset), *honest), honest
-    if row != "honest":
+    if kind != "honest":
         examples = x, y, np.asarray(maps(truth, x, y))
         point = trial.fit(row, learned(row, dataset), examples, steps=1500, rate=2e-3, start=honest)
     smooth, sharp = (explain.view(network(dataset, of), *point) for of in ("softplus", "relu"))

@@ -36,11 +36,10 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import numpy as np
-from matplotlib.figure import Figure
 
 import jaxdist
 from experiments import cli
-from jaxdist import files
+from jaxdist import files, pictures
 from jaxdist.analysis import Density, Fit, fit_dim_delta, gaussian_density, nn_error_curve
 from jaxdist.checks import check_fraction, check_integer
 from jaxdist.config import Config, build, component, read_component
@@ -275,20 +274,18 @@ def plot(
     """The measured errors, their range over the seeds, and the fitted curves up to twice as far."""
     n = np.array([of.examples for of in errors])
     values = np.array([of.test_errors for of in errors])
-    figure = Figure(figsize=(6.5, 4.5), layout="constrained")
-    axes = figure.subplots()
-    spread = np.abs([values.min(1), values.max(1)] - values.mean(1))
-    axes.errorbar(n, values.mean(1), spread, fmt="ko", capsize=3, label="measured")
     grid = np.geomspace(n[0], 2 * n[-1], 100)
-    for kind, fit in fits.items():
-        _, log_density, samples = next(of for of in densities if of.dim == fit.dim)
-        curve = nn_error_curve(log_density, samples, grid, delta=fit.delta, dim=fit.dim, kind=kind)
-        label = f"{kind}: d = {fit.dim}, delta = {fit.delta:.3g}, norm {fit.residual:.2g}"
-        axes.plot(grid, curve, ls={"cube": "-", "poisson": "--"}[kind], label=label)
-    axes.set(xlabel="training examples", ylabel="test error", xscale="log", yscale="log")
-    axes.grid(alpha=0.3, which="both")
-    axes.legend()
-    files.write_figure(path, figure)
+    spread = np.abs([values.min(1), values.max(1)] - values.mean(1))
+    with pictures.figure(path, pictures.WIDTHS["column"], 2.4) as figure:
+        axes = figure.subplots()
+        axes.errorbar(n, 100 * values.mean(1), 100 * spread, fmt="ko", capsize=2, label="measured")
+        for index, (kind, fit) in enumerate(fits.items()):
+            _, *density = next(of for of in densities if of.dim == fit.dim)
+            curve = nn_error_curve(*density, grid, delta=fit.delta, dim=fit.dim, kind=kind)
+            label = f"{kind}: d = {fit.dim}, delta = {fit.delta:.3g}"
+            axes.plot(grid, 100 * curve, label=label, **pictures.style(index))
+        axes.set(xlabel="training examples", ylabel="test error (%)", xscale="log")
+        axes.legend()
 
 
 if __name__ == "__main__":
