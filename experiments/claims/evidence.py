@@ -132,18 +132,19 @@ EVIDENCE = {
         "digits as sequences of grey values, 3 labels a class",
         "strengths: the best of 3, on training images without a label",
     ),
-    "continual": Evidence(
-        "experiments.studies.continual.run --seeds 0 1 2 3 4 --tune",
+    "permuted": Evidence(
+        "experiments.studies.continual.run --streams permuted --seeds 0 1 2 3 4 --tune",
         read.cells,
-        "digits with permuted pixels, and two by two: five tasks",
+        "digits with permuted pixels, five tasks",
         f"strengths: the best of 5, by a further seed, on {TENTH}",
     ),
     "split": Evidence(
         "experiments.studies.continual.run --streams \"split(scenario='class')\" "
         "\"split(scenario='domain')\" \"split(scenario='task')\" "
-        "--methods derpp er agem si ewc lwf dco sgd",
+        "--methods derpp er agem si ewc lwf dco sgd --tune",
         read.cells,
         "digits two by two",
+        f"strengths: the best of 5, by a further seed, on {TENTH}",
     ),
     "cone": Evidence(
         "experiments.studies.continual.cone --seeds 0 1 2 3 4", read.cone, "two digits"
