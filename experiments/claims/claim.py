@@ -43,13 +43,15 @@ class Claim(NamedTuple):
         says: it, in our words.
         evidence: the name of what tests it, a key of `EVIDENCE`; None if it cannot be tested here.
         judge: decides by its numbers; without evidence the verdict itself.
-        why: what explains the verdict.
+        why: a remark on the verdict.
+        reason: why it does not hold, if so: a claim of our own, with its own evidence.
     """
 
     says: str
     evidence: str | None = None
     judge: Judge | Verdict = Verdict.UNTESTED
     why: str = ""
+    reason: "Claim | None" = None
 
 
 class Paper(NamedTuple):

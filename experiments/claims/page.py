@@ -25,7 +25,8 @@ documentation says.
 * **{UNTESTED}**, **{OPEN}**: there are no numbers.
 
 Of several methods that one is compared with, the row has the one that decides. With so many rows
-some verdicts are chance.
+some verdicts are chance. Where a claim does not hold, the reason is a claim of ours, which is
+judged in the same way. Reasons were looked for after the results were seen.
 
 ```
 python -m experiments.claims --run NAME --workdir runs/claims --data FOLDER
@@ -34,7 +35,8 @@ python -m experiments.claims --table
 
 The first command runs what has that name under "What was run", and keeps its numbers in
 `experiments/claims/found`; the second writes this page from them. FOLDER has the files of
-Fashion-MNIST.
+Fashion-MNIST. The times are of one core of an AMD EPYC, at times shared with other work, most with
+a fresh `JAX_COMPILATION_CACHE_DIR`. Nothing was run on CIFAR-10 or ImageNet.
 """
 
 
@@ -51,7 +53,7 @@ def page() -> str:
                 verdict, result = judged(claim, found)
                 verdicts[verdict] += 1
                 name = f"`{claim.evidence}`" if claim.evidence else ""
-                cells = claim.says, verdict, result, claim.why, name
+                cells = claim.says, verdict, result, explained(claim, verdict, found), name
                 rows.append(f"| {' | '.join(cells)} |")
             sections.append("\n".join([f"### {paper.about}\n", f"{paper.source}\n", *rows, ""]))
     counts = ", ".join(f"{verdict} {verdicts[verdict]}" for verdict in Verdict)
@@ -71,20 +73,28 @@ def judged(claim: Claim, found: Mapping[str, Any]) -> Finding:
     return claim.judge(found[claim.evidence]["numbers"])
 
 
+def explained(claim: Claim, verdict: Verdict, found: Mapping[str, Any]) -> str:
+    """The remark on a claim; unless it holds also the reason, and what that rests on."""
+    if claim.reason is None or verdict == Verdict.HOLDS:
+        return claim.why
+    says, name, *_ = claim.reason
+    reason = f"{says} (`{name}`, {': '.join(judged(claim.reason, found))})"
+    return "; ".join(filter(None, [claim.why, reason]))
+
+
 def commands(found: Mapping[str, Any]) -> str:
     """What was run, or is to be, as a table."""
-    heads = ("name", "command", "data", "seeds", "tuned", "CPU minutes")
+    heads = ("name", "command", "data", "seeds", "tuned", "minutes: wall, CPU")
     rows = [f"| {' | '.join(heads)} |", "|---" * len(heads) + "|"]
     for name, evidence in EVIDENCE.items():
         seeds, minutes = "", ""
         if name in found:
             first = next(iter(found[name]["numbers"].values()))
             seeds = str(len(next(iter(first.values()))))
-            seconds = found[name]["cpu_seconds"]
-            minutes = "not timed" if seconds is None else f"{seconds / 60:.1f}"
+            minutes = ", ".join(f"{each / 60:.1f}" for each in found[name]["seconds"].values())
         command = f"`python -m {evidence.command}`".replace("&& ", "&& python -m ")
         if evidence.larger:
-            command += f"; on accelerators with `{evidence.larger}`"
+            command += f"; on accelerators with `{'` or `'.join(evidence.larger)}`"
         cells = f"`{name}`", command, evidence.data, seeds, evidence.tuned, minutes
         rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(["## What was run\n", *rows, ""])

@@ -1,19 +1,22 @@
 """The page of claims is made of what is kept, and the verdicts follow from the numbers."""
 
+import itertools
 import json
 import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from experiments.claims import __main__ as command
 from experiments.claims.claim import Verdict, above, ahead
 from experiments.claims.evidence import EVIDENCE
-from experiments.claims.page import FOUND, PAGE, page
+from experiments.claims.page import FOUND, PAGE, judged, page
 from experiments.claims.papers import PAPERS
 
 RESULTS = PAGE.with_name("RESULTS.md").read_text()
 CLAIMS = [claim for papers in PAPERS.values() for paper in papers for claim in paper.claims]
+REASONS = [claim.reason for claim in CLAIMS if claim.reason]
 
 
 def test_the_page_is_what_the_command_writes():
@@ -28,7 +31,14 @@ def test_every_claim_has_evidence_or_says_why_not():
         else:
             assert claim.evidence in EVIDENCE, claim.says
     assert {file.stem for file in FOUND.iterdir()} <= {*EVIDENCE}
-    assert {*EVIDENCE} == {claim.evidence for claim in CLAIMS if claim.evidence}
+    assert {*EVIDENCE} == {claim.evidence for claim in CLAIMS + REASONS if claim.evidence}
+
+
+def test_what_does_not_hold_has_a_reason_that_does():
+    found = {file.stem: json.loads(file.read_text()) for file in FOUND.iterdir()}
+    failed = [claim for claim in CLAIMS if judged(claim, found).verdict == Verdict.FAILS]
+    explained = lambda claim: claim.reason and judged(claim.reason, found).verdict == Verdict.HOLDS
+    assert [claim.says for claim in failed if not explained(claim)] == []
 
 
 def test_what_it_links_to_is_there():
@@ -80,10 +90,11 @@ def test_what_is_run_is_kept(tmp_path, monkeypatch):
 
     monkeypatch.setattr(subprocess, "run", run)
     monkeypatch.setattr(command, "FOUND", tmp_path)
-    for seconds in (0, None):  # of what had begun before the time is not known
+    monkeypatch.setattr(command, "time", SimpleNamespace(monotonic=itertools.count(0, 7).__next__))
+    for seconds in (7, 14):  # what goes on adds its time
         command.main(["--run", "symmetry", "--workdir", str(tmp_path)])
         found = json.loads((tmp_path / "symmetry.json").read_text())
         assert found == {
-            "cpu_seconds": seconds,
+            "seconds": {"wall": seconds, "cpu": 0},
             "numbers": {"a": {"x": [0.12346, 1]}, "b": {"x": [2, 3]}},
         }

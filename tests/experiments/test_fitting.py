@@ -21,6 +21,7 @@ from tests.experiments.test_train import fails
         ("missing_labels", "student"),
         ("noise", "width 8"),
         ("pseudo_labels", "maps of one"),
+        ("pseudo_labels", "Grad-CAM"),
         ("radar", "found, then segmented, pruned"),
         ("saliency_audit", "targeted"),
         ("self_distillation", "students 1"),

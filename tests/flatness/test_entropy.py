@@ -39,6 +39,9 @@ def test_a_long_chain_finds_the_gradient_of_the_local_entropy():
     updates, _ = tx.update(params, tx.init(params), params, grad_fn=grad_fn)
     expected = 0.5 * H @ np.linalg.solve(H + 0.5 * np.eye(3), THETA)
     np.testing.assert_allclose(-updates, expected, rtol=1e-4)
+    oracle = flatness.entropy_value_and_grad(quadratic, num_steps=400, noise_std=0.0)
+    value, grads = oracle(params, None, key=KEY)
+    np.testing.assert_allclose([value, *grads], [THETA @ H @ THETA / 2, *expected], rtol=1e-4)
 
 
 def test_the_noise_of_the_chain_has_its_temperature():

@@ -43,13 +43,14 @@ def test_the_experiment_runs(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(logistic, "PROBLEMS", {"cancer": ("load_breast_cancer", False, 1e-4)})
     logistic.main(["--workdir", str(tmp_path / "new"), "--passes", "12"])
     assert {f.name for f in (tmp_path / "new").iterdir()} == {
-        f"logistic.{kind}" for kind in ("json", "md", "png")
+        f"logistic.{kind}" for kind in ("json", "md", "png", "pdf")
     }
     curves = json.loads((tmp_path / "new" / "logistic.json").read_text())["cancer"]
     assert "| lbfgs | " in capsys.readouterr().out
     for curve in curves.values():
         assert curve["gaps"][-1] > -1e-6
         assert len(curve["gaps"]) == len(curve["passes"]) == len(curve["seconds"])
+    assert len({gaps[-1] for gaps in curves["sgd"]["repeats"]}) == logistic.REPEATS
     assert (np.diff(curves["spfb, all"]["gaps"]) < 1e-6).all()
     assert curves["spfb"]["gaps"][-1] < curves["sgd"]["gaps"][-1]  # ill-conditioned
 

@@ -13,7 +13,7 @@ from jaxdist.clock import Link
 from jaxdist.config import Mesh, build
 from jaxdist.preflight import CHIPS, Memory, Program, Target, estimate, preflight, target
 from jaxdist.preflight.hlo import Sending
-from jaxdist.preflight.programs import bytes_on_a_chip, moments
+from jaxdist.preflight.programs import bytes_on_a_chip, compile_step, moments
 from jaxdist.traffic import Collective
 from jaxdist.training.due import traffic_of
 from jaxdist.training.state import abstract
@@ -46,6 +46,15 @@ def test_what_is_sent_is_what_the_run_sends(report):
     assert sum(s.collective.sent for s in sync.sendings) == traffic_of(run).bytes_sent(3, 4)
     assert not any(s.between for s in sync.sendings)
     assert report.syncs == 2 / 10  # of the ten steps two are syncs
+
+
+@pytest.mark.slow
+def test_temporaries_are_those_of_the_program_that_is_run(report):
+    """It has the sync as a branch; a program of a local step or a sync alone needs others."""
+    run = tiny_run(hyper={"period": 4})
+    local, sync, _ = report.programs
+    assert local.memory == sync.memory == compile_step(run, "step").memory
+    assert local.memory != compile_step(run, "local step", 0).memory
 
 
 def test_memory_is_that_of_the_state(report):
@@ -146,6 +155,9 @@ def test_what_does_not_fit_is_said_with_what_would():
     chip = dataclasses.replace(CHIP, memory=fixed + (memory.temporaries + memory.batch) // 2 + 1)
     halved = dataclasses.replace(of_steps, target=machine(chip)).remedies()
     assert halved[:2] == ["--microbatches 2", "--batch_size 4"]
+    for remat, told in ((None, False), (True, False), (False, True)):
+        flags = dataclasses.replace(of_steps, target=machine(chip), remat=remat).remedies()
+        assert any("--model.remat" in flag for flag in flags) == told
 
 
 def test_it_is_json_and_tables(report, capsys):
