@@ -18,6 +18,7 @@ def test_it_can_be_tried_with_every_method(tmp_path, monkeypatch, capsys):
     of_one = {name: strengths[:1] for name, strengths in fine_tuning.STRENGTHS.items()}
     monkeypatch.setattr(fine_tuning, "STRENGTHS", of_one)
     words = ["--workdir", str(tmp_path), "--smoke", "--model", "mlp(widths=(8,))"]
+    words += ["--learning_rate", "0.1"]  # so that three steps tell the methods apart
     fine_tuning.main(words)
     found = json.loads((tmp_path / "fine_tuning.json").read_text())
     assert [*found] == ["scratch", "plain", "l2_sp", "mixout", "smart", "lnsr"]

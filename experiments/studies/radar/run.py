@@ -81,11 +81,20 @@ def seen(cubes: jax.Array, view: str, way: str) -> jax.Array:
 
 @functools.cache
 def segmenting(shape: tuple[int, ...], classes: int, width: int) -> tasks.Task:
-    """A U-Net learns the class of each bin."""
+    """A U-Net learns the class of each bin; at first it says "nothing", as is right for most.
+
+    From random answers it gets there by switching off the units that see objects, for good.
+    """
     blank = TreeSource((np.zeros((1, *shape)), np.zeros((1, *shape[:2]), int)))
     model, dataset = unet(shape, classes, width=width), Dataset(blank, blank, shape, classes)
     weights = (0.4, *[1.0] * (classes - 1))
-    return tasks.segmentation(model, dataset, weights=weights, dice=1.0)
+
+    def init(key):
+        params, state = model.init(key)
+        kernel, bias = params["head"]["kernel"], params["head"]["bias"]
+        return params | {"head": {"kernel": 0.1 * kernel, "bias": bias.at[0].set(4.0)}}, state
+
+    return tasks.segmentation(model._replace(init=init), dataset, weights=weights, dice=1.0)
 
 
 @functools.cache
@@ -95,7 +104,7 @@ def finding(shape: tuple[int, ...]) -> tasks.Task:
 
     def predict(params, state, batch):
         z = task.predict(params, state, batch)
-        return z[..., 1] - z[..., 0] - 2.2  # so that at first one bin in ten seems to be one
+        return z[..., 1] - z[..., 0]
 
     def loss(params, state, batch, key):
         return heatmap_focal(predict(params, state, batch), batch[1]), (state, {})
