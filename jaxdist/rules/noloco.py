@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 import optax
 
 from jaxdist import checks, exchange
@@ -86,7 +87,7 @@ def noloco(
         zeros = jax.tree.map(jnp.zeros_like, wide(params))
         return NolocoState(base.counter(), wide(params), zeros, {"partner": jnp.int32(-1)})
 
-    def act_on(rounds):
+    def act_on(rounds, is_run):
         def act(x, state, extra):
             apart = jax.tree.map(jnp.subtract, wide(x), state.slow)
             z = jax.tree.map(lambda phi, d: coupling * phi + outer_lr * d, state.slow, apart)
@@ -99,7 +100,7 @@ def noloco(
                 return choose(met, (theirs, sender), carry)
 
             start = own, jnp.int32(-1)
-            theirs, partner = mixing.fold(visit, start, message, rounds, axis, extra.step)
+            theirs, partner = mixing.fold(visit, start, message, rounds, axis, extra.step, is_run)
             outer = lambda m, d, own, theirs: momentum * m + outer_lr * d + (theirs - own) / 2
             m = jax.tree.map(outer, state.momentum, apart, own, theirs)
             phi = jax.tree.map(jnp.add, state.slow, m)
@@ -111,7 +112,13 @@ def noloco(
 
     def syncs(num):
         graphs = graphs_of.make(f"random_pairs(seed={seed})", num)
-        rounds = [mixing.rounds_of(graph, graph.spectral_gap) for graph in graphs]
-        return turns.in_turn(axis, period, rounds, turns.drawn(seed, len(graphs)), act_on)
+        # All matchings are rounds of one sync, which runs one of them: with a sync for each,
+        # XLA would keep further copies of the state.
+        sources = np.reshape([graph.rounds for graph in graphs], (-1, num)).astype(np.int32)
+        chances = np.full(len(sources), 1 / len(graphs), np.float32)
+        rounds = mixing.Rounds(sources, np.zeros(sources.shape, np.float32), None, None, chances)
+        which = turns.drawn(seed, len(graphs))
+        is_run = lambda t, number, chance: which((t + 1) // period - 1) == number
+        return [(base.every(period), act_on(rounds, is_run))]
 
     return base.rule_of_size(axis, init, syncs)
