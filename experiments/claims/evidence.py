@@ -242,7 +242,7 @@ EVIDENCE = {
     "clips": Evidence("experiments.studies.clips.run", read.rows("clips.json"), "moving digits"),
     "pseudo_labels": Evidence(
         "experiments.studies.pseudo_labels.run",
-        read.rows("pseudo_labels.json"),
+        read.explained,
         "drawn images: digits on clouds",
     ),
     "covariance": Evidence(

@@ -92,6 +92,7 @@ def commands(found: Mapping[str, Any]) -> str:
             first = next(iter(found[name]["numbers"].values()))
             seeds = str(len(next(iter(first.values()))))
             minutes = ", ".join(f"{each / 60:.1f}" for each in found[name]["seconds"].values())
+            minutes = minutes or "not timed"
         command = f"`python -m {evidence.command}`".replace("&& ", "&& python -m ")
         if evidence.larger:
             command += f"; on accelerators with `{'` or `'.join(evidence.larger)}`"

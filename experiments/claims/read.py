@@ -94,7 +94,7 @@ def cone(folder: Path) -> Numbers:
     along = np.array([of["along"] for of in seeds]).T, study.DIRECTIONS
     onward = (valleys.max(-1) - valleys.min(-1)).T, study.ONWARD
     return {
-        f"{name} {at}": {"log10 of the rise": np.log10(rise)}
+        f"{name} {at}": {"log10 of the rise": np.log10(np.abs(rise))}  # the flattest may fall
         for name, (rises, where) in {"direction": along, "onward": onward}.items()
         for rise, at in zip(rises, where, strict=True)
     }
@@ -121,6 +121,13 @@ def known(folder: Path) -> Numbers:
     """Of `studies.continual.features`: what features know, and forget."""
     found = json.loads((folder / "features.json").read_text())
     return {name: features.scores(np.array(of)) for name, of in found.items() if name != "settings"}
+
+
+def explained(folder: Path) -> Numbers:
+    """Of `studies.pseudo_labels`: its rows, and what a consensus of maps gains over one."""
+    gain = lambda of: {"gain": np.subtract(of["consensus"], of["map of one"])}
+    found = json.loads((folder / "pseudo_labels.json").read_text())
+    return {row: of | (gain(of) if "consensus" in of else {}) for row, of in found.items()}
 
 
 def survived(folder: Path) -> Numbers:

@@ -15,13 +15,11 @@ PAPERS = [
                 "The loss is steep along few directions of the descent, and flat along the others",
                 "cone",
                 ahead("direction 1", "direction 11", "direction 101", **RISE),
-                "it is with both seeds, which are too few for an interval",
             ),
             Claim(
                 "The flat region opens like a cone along the descent",
                 "cone",
                 ahead("onward 0", "onward 20", **RISE),
-                "it does with both seeds, which are too few for an interval",
             ),
             Claim(
                 "It forgets less than EWC and SI where tasks are unknown",
@@ -55,6 +53,17 @@ PAPERS = [
                 "The experts know their tasks: to more than 95 %",
                 "tame",
                 above("warm-up 10", 95, of="accuracy", scale=100, unit=" %"),
+            ),
+            *(
+                Claim(
+                    f"Among all classes it is better than {whom}, told when tasks change",
+                    "tame",
+                    ahead("warm-up 10", *(AMONG_ALL + name for name in names), of="among all"),
+                )
+                for whom, names in (
+                    ("EWC, SI, LwF and A-GEM", ("ewc", "si", "lwf", "agem")),
+                    ("replay", ("er",)),
+                )
             ),
             Claim(
                 "It is better than other methods that know no tasks",

@@ -1,28 +1,50 @@
 """Rules with a centre, on graphs, and with averages that arrive late."""
 
 from experiments.claims.claim import PROOF, Claim, Paper, ahead
+from experiments.studies.tuned.grids import LONELY
 
 RIVALS = {"EASGD and LSGD": ("EASGD", "LSGD"), "local SGD": ("local SGD",)}
 EIGHT = ("centre_8", "8 workers")
 GOSSIP = "few classes"
-WHY_SKEWED = (
-    "a worker with few classes has the smallest gradients, so most of the weight, and the mean "
-    'knows its classes only; with `norm_source="probe"` it does not happen: see RESULTS.md'
+WEIGHTS = "weights"
+SKEWED = Claim(
+    "a worker with few classes has the smallest gradients, and so most of the weight: with norms "
+    'on examples of all classes (`norm_source="probe"`) it does not happen',
+    WEIGHTS,
+    ahead("few classes, probe norms", "few classes, training norms", of="accuracy"),
 )
-WHY_BEHIND = {
-    8: "by its shard a worker has large gradients all along, and then counts little; with norms on "
-    "the same examples MGRAWA is level: see LOG.md",
-    16: "no reason was found; with norms on the same examples MGRAWA is further behind",
+OWN_SHARD = {
+    workers: Claim(
+        "norms of a worker's own batches trust whoever has an easy shard: with all else alike, "
+        "norms on common examples do better",
+        WEIGHTS,
+        ahead(*(f"{workers} workers, {of} norms" for of in ("probe", "training")), of="accuracy"),
+    )
+    for workers in (8, 16)
 }
-WHY_FLAT = "it is the learning rate: with the same one both are level, see LOG.md"
-WHY_RARE = (
-    "rare averages help, not late ones: local SGD is level with it; what AD-PSGD sends travels "
-    "while gradients are computed: see RESULTS.md"
+TRACE = {"scale": 1, "unit": " (log10)", "less": True}
+RATE = Claim(
+    "it is the learning rate that makes minima flat: local SGD at twice the rate is flatter",
+    "same_rate",
+    ahead(
+        "rate x 2, local SGD", "rate x 1, MGRAWA", of="log10 of the trace at equal loss", **TRACE
+    ),
+)
+STALE = Claim(
+    "both hide the link, and late averages need more steps: AD-PSGD is ahead on a fast link too",
+    "clock",
+    ahead("AD-PSGD", "LASGD", of="steady, fast link", scale=1, unit=" s", less=True),
 )
 
 
 def _grawa(
-    says: str, at: tuple[str, str], others, why: str = "", *, theirs: str = "", **options
+    says: str,
+    at: tuple[str, str],
+    others,
+    reason: Claim | None = None,
+    *,
+    theirs: str = "",
+    **options,
 ) -> list[Claim]:
     """A claim of MGRAWA, and the same of LGRAWA.
 
@@ -30,14 +52,14 @@ def _grawa(
         says: what.
         at: the evidence, and the setting in it.
         others: whom they are compared with.
-        why: what explains it.
+        reason: why it does not hold, if so.
         theirs: the setting of the others, if it is another one.
         **options: of `ahead`.
     """
     evidence, setting = at
     rows = [f"{theirs or setting}, {other}" for other in others]
     return [
-        Claim(f"{name} {says}", evidence, ahead(f"{setting}, {name}", *rows, **options), why)
+        Claim(f"{name} {says}", evidence, ahead(f"{setting}, {name}", *rows, **options), "", reason)
         for name in ("MGRAWA", "LGRAWA")
     ]
 
@@ -48,7 +70,7 @@ def _on_digits(ours: str, others, skewed: bool) -> Claim:
         f"{ours.upper().replace('_', '-')} ends at a better optimum on the digits, {where}",
         "digits_skewed" if skewed else "digits",
         ahead(f"rule={ours}", *(f"rule={other}" for other in others), of="test_accuracy"),
-        WHY_SKEWED * (skewed and "grawa" in ours),
+        reason=SKEWED if skewed and "grawa" in ours else None,
     )
 
 
@@ -64,6 +86,7 @@ PAPERS = [
                     f"converges faster than {whom}, with 8 workers",
                     EIGHT,
                     others,
+                    OWN_SHARD[8],
                     of="over the run",
                 )
             ),
@@ -75,7 +98,7 @@ PAPERS = [
                     f"ends at a better optimum than {whom}, with {workers} workers",
                     (f"centre_{workers}", f"{workers} workers"),
                     others,
-                    WHY_BEHIND.get(workers, "") * (whom == "local SGD"),
+                    OWN_SHARD.get(workers),
                     of="accuracy",
                 )
             ),
@@ -93,6 +116,7 @@ PAPERS = [
                     f"needs fewer syncs than {whom}: it is better with a quarter of them",
                     ("periods", "every 64 steps"),
                     others,
+                    OWN_SHARD[8],
                     theirs="every 16 steps",
                     of="accuracy",
                 )
@@ -110,19 +134,26 @@ PAPERS = [
                 )
                 for claim in _grawa(
                     f"ends in a flatter optimum than {whom}",
-                    ("flatness", "8 workers"),
+                    EIGHT,
                     others,
-                    WHY_FLAT * (others != RIVALS["EASGD and LSGD"]),
+                    RATE,
                     of=of,
-                    scale=1,
-                    unit=" (log10)",
-                    less=True,
+                    **TRACE,
                 )
             ),
             *(
                 _on_digits(name, ("local_sgd", "easgd", "lsgd"), skewed)
                 for skewed in (False, True)
                 for name in ("mgrawa", "lgrawa")
+            ),
+            *(
+                Claim(
+                    f"MGRAWA's weights give a better optimum than equal ones: {setting}",
+                    WEIGHTS,
+                    ahead(f"{setting}, training norms", f"{setting}, local SGD", of="accuracy"),
+                    reason=OWN_SHARD[8],
+                )
+                for setting in ("one noisy worker", "one with wrong labels")
             ),
             Claim("They converge, in convex and in non-convex problems", why=PROOF),
         ],
@@ -143,13 +174,25 @@ PAPERS = [
                 for says, of in (
                     ("It converges faster than D-PSGD and MATCHA", "over the run"),
                     ("Its models are better on test data", "accuracy"),
-                    ("So is its worst worker, which may have few neighbours", "worst worker"),
+                    ("So is its worst worker, over the run", "worst worker"),
+                    ("So is a worker with one neighbour, over the run", *LONELY),
                 )
             ),
             Claim(
                 "Where communication is scarce it is better for the same bytes",
                 "graph",
                 ahead(f"{GOSSIP}, AL-DSGD, half of the edges", f"{GOSSIP}, D-PSGD", of="accuracy"),
+            ),
+            *(
+                Claim(
+                    f"Its worst worker is better at a constant rate that is {which}",
+                    "stability",
+                    ahead(
+                        *(f"rate x {rate}, {name}" for name in ("AL-DSGD", "D-PSGD", "MATCHA")),
+                        of="worst worker",
+                    ),
+                )
+                for rate, which in ((0.25, "low"), (4, "usual"), (16, "at the edge of stability"))
             ),
             *(_on_digits("al_dsgd", ("dpsgd", "matcha"), skewed) for skewed in (False, True)),
             Claim("It converges", why=PROOF),
@@ -163,7 +206,7 @@ PAPERS = [
                 f"It reaches an accuracy earlier than {whom}, {where}",
                 "clock",
                 ahead("LASGD", *others, of=of, scale=1, unit=" s", less=True),
-                WHY_RARE,
+                reason=STALE if "slow" in of else None,
             )
             for where, of in (
                 ("where steps take very unequal times", "unsteady, fast link"),

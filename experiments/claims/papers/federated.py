@@ -9,9 +9,14 @@ SIX = ("FedAvg", "FedProx", "SCAFFOLD", "FedAT", "TFedAvg", "TAFedAvg")
 WHOLE = "what helps are its last rounds, with whole batches: see RESULTS.md"
 
 
-def _fedhisyn(setting: str):
-    row = f"{setting}, 10 of 100"
-    return ahead(f"{row}, FedHiSyn", *(f"{row}, {other}" for other in SIX), **UPLOADS)
+def _fedhisyn(says: str, evidence: str, setting: str) -> Claim:
+    rows = lambda *names: (f"{setting}, 10 of 100, {name}" for name in names)
+    reason = Claim(
+        "what helps is that fast devices train on, not the rings: TFedAvg has none",
+        evidence,
+        ahead(*rows("TFedAvg", "FedAvg"), **UPLOADS),
+    )
+    return Claim(says, evidence, ahead(*rows("FedHiSyn", *SIX), **UPLOADS), reason=reason)
 
 
 PAPERS = [
@@ -36,17 +41,13 @@ PAPERS = [
         "FedHiSyn: rings of clients that are as fast as each other",
         "arXiv 2206.10546",
         [
-            Claim(
+            _fedhisyn(
                 "It needs less than six others until an accuracy, with IID clients",
                 "fedhisyn",
-                _fedhisyn("iid"),
-                "TFedAvg is the same without rings: that fast devices do not stand still is what "
-                "helps, not that models go from one to the next",
+                "iid",
             ),
-            Claim(
-                "So it does where clients have few classes",
-                "fedhisyn_skewed",
-                _fedhisyn("dirichlet_quantity"),
+            _fedhisyn(
+                "So it does where clients have few classes", "fedhisyn_skewed", "dirichlet_quantity"
             ),
         ],
     ),

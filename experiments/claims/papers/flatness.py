@@ -1,25 +1,33 @@
 """Flat minima, learning rates that fall by themselves, losses for wrong labels, SPFB."""
 
-from experiments.claims.claim import PROOF, Claim, Paper, above, ahead
+from experiments.claims.claim import NO_REASON, PROOF, Claim, Paper, above, ahead
+from experiments.studies.tuned.grids import COEFFICIENTS
 
-RIVALS = {"SGD": ("SGD",), "SAM, ASAM and SmoothOut": ("SAM", "ASAM", "SmoothOut")}
+RIVALS = {
+    "SGD": ("SGD",),
+    "SAM and ASAM": ("SAM", "ASAM"),
+    "Entropy-SGD and SmoothOut": ("Entropy-SGD", "SmoothOut"),
+}
 MEASURES = ("trace", "frobenius_norm", "largest_eigenvalue", "epsilon_sharpness", "pac_bayes")
 
-WHY_LEVEL = (
-    "with a rate of its own the cross-entropy loses little; with one for all losses it is far "
-    "behind: see RESULTS.md"
-)
-WHY_WORSE = "it is not the rate: with none of six is it ahead, see LOG.md; no reason was found"
-WHY_CONSTANT = "it hardly ever drops here: nearly all runs are those of a constant rate"
-GAP = {"of": "log10 of the gap", "scale": 1, "unit": " (log10)", "less": True}
+GAP = {"scale": 1, "unit": " (log10)", "less": True}
+ILL = "breast cancer, one scale"
+SCHEDULES = [f"200 epochs, {name}" for name in ("given drops", "cosine", "plateau")]
 
 
-def _flat(name: str, setting: str, labels: str) -> list[Claim]:
+def _stronger(evidence: str, kind: str, noise: int, says: str, reason=None) -> Claim:
+    """That the largest coefficient of a penalty is better than the least, and than none."""
+    least, *_, most = (f"{noise} % wrong, {kind} {coef}" for coef in COEFFICIENTS[kind])
+    judge = ahead(most, least, f"{noise} % wrong, cross-entropy", of="accuracy")
+    return Claim(says, evidence, judge, reason=reason)
+
+
+def _flat(setting: str, labels: str) -> list[Claim]:
     """What is claimed of LPF-SGD with such labels."""
     return [
         Claim(
             f"LPF-SGD generalises better than {whom}, with {labels}",
-            name,
+            "flat",
             ahead(*(f"{setting}, {each}" for each in ("LPF-SGD", *others)), of="accuracy"),
         )
         for whom, others in RIVALS.items()
@@ -65,8 +73,8 @@ PAPERS = [
                 above("lpf", 0, of="width"),
                 "the double descent is not seen here: the error only falls",
             ),
-            *_flat("flat", "right labels", "right labels"),
-            *_flat("flat_noisy", "40 % wrong", "wrong labels"),
+            *_flat("right labels", "right labels"),
+            *_flat("40 % wrong", "wrong labels"),
             Claim("It converges to a better point than SGD", why=PROOF),
         ],
     ),
@@ -74,27 +82,18 @@ PAPERS = [
         "AutoDrop: the rate falls when the direction of the descent has settled",
         "Teng, Wang and Choromanska 2021, arXiv 2111.15317",
         [
-            Claim(
-                "It trains faster than with given drops or a cosine",
-                "drops",
-                ahead(
-                    "200 epochs, AutoDrop",
-                    "200 epochs, three drops",
-                    "200 epochs, cosine",
-                    of="over the run",
-                ),
-                WHY_CONSTANT,
+            *(
+                Claim(says, "drops", ahead("200 epochs, AutoDrop", *SCHEDULES, of=of))
+                for says, of in (
+                    ("It trains faster than given drops, a cosine or plateaus", "over the run"),
+                    ("It generalises better", "accuracy"),
+                )
             ),
             Claim(
-                "It generalises better",
+                "It needs no tuning of its own: as released it is within half a point of them",
                 "drops",
-                ahead(
-                    "200 epochs, AutoDrop",
-                    "200 epochs, three drops",
-                    "200 epochs, cosine",
-                    of="accuracy",
-                ),
-                WHY_CONSTANT,
+                ahead("200 epochs, AutoDrop, as released", *SCHEDULES, of="accuracy", margin=-0.5),
+                "so is a constant rate, on this task",
             ),
             Claim(
                 "At a constant rate the angle between two epochs' moves rises",
@@ -119,12 +118,17 @@ PAPERS = [
         "Wang and Choromanska 2020, arXiv 2011.01474",
         [
             Claim(
-                f"{name.upper()} is much better than SGD on logistic regression",
+                f"{name.upper()} is better than SGD on logistic regression: {problem}",
                 "logistic",
-                ahead(name, "sgd", **GAP),
-                "it is where all features have one scale, which makes the problem ill-conditioned",
+                ahead(name, "sgd", of=problem, **GAP),
+                reason=Claim(
+                    "standardised features leave a curvature little to gain: without, it is ahead",
+                    "logistic",
+                    ahead(name, "sgd", of=ILL, **GAP),
+                ),
             )
             for name in ("spfb", "lspfb")
+            for problem in ("digits", "breast cancer", ILL)
         ]
         + [Claim("It converges sub-linearly", why=PROOF)],
     ),
@@ -134,17 +138,20 @@ PAPERS = [
         [
             *map(_symmetric, ("label_smoothing", "confidence_penalty", "squared_logits")),
             *(
-                Claim(
-                    f"The larger the coefficient, the less wrong labels harm: {noise} % of them",
-                    f"losses_{noise}",
-                    ahead(
-                        f"{noise} % wrong, label smoothing 3",
-                        f"{noise} % wrong, label smoothing 0.3",
-                        f"{noise} % wrong, cross-entropy",
-                        of="accuracy",
+                _stronger(
+                    "losses",
+                    kind,
+                    noise,
+                    f"The larger the coefficient, the less wrong labels harm: {kind}, {noise} %",
+                    _stronger(
+                        "memorising",
+                        kind,
+                        noise,
+                        "a tuned rate is so low that no wrong label is learned: in a long "
+                        "training at one rate it is so",
                     ),
-                    {40: WHY_LEVEL, 60: WHY_WORSE}.get(noise, ""),
                 )
+                for kind in COEFFICIENTS
                 for noise in (20, 40, 60)
             ),
         ],
@@ -154,9 +161,13 @@ PAPERS = [
         "Bisla, Saridena and Choromanska 2021",
         [
             Claim(
-                "The estimate fits the measured errors, to a tenth of them",
-                "sample_complexity",
+                f"The estimate fits the measured errors, to a tenth of them: {data}",
+                evidence,
                 above("fit", 0.9, of="agreement"),
+            )
+            for data, evidence in (
+                ("Fashion-MNIST", "sample_complexity"),
+                ("digits", "sample_complexity_digits"),
             )
         ],
     ),
@@ -164,18 +175,30 @@ PAPERS = [
         "LNSR: hidden layers that noise changes little",
         "arXiv 2206.05658",
         [
-            Claim(
-                "Fine-tuning with it is better than with L2-SP, Mixout or SMART",
-                "fine_tuning",
-                ahead("lnsr", "plain", "l2_sp", "mixout", "smart", of="test"),
-                "a reconstruction, for images; its best strength was the weakest that was tried",
+            *(
+                Claim(
+                    f"{says} than {whom}: {model}",
+                    evidence,
+                    ahead("lnsr", *others, of=of),
+                    f"a reconstruction; {NO_REASON}" * (whom == "SMART"),
+                )
+                for model, evidence in (
+                    ("a language model", "language_model"),
+                    ("a CNN", "fine_tuning"),
+                )
+                for says, of in (
+                    ("It is better", "test"),
+                    ("On moved images it is better", "moved"),
+                )
+                for whom, others in (
+                    ("plain fine-tuning and L2-SP", ("plain", "l2_sp")),
+                    ("Mixout", ("mixout",)),
+                    ("SMART", ("smart",)),
+                )
             ),
             Claim(
-                "It helps on data from elsewhere, too: images that are moved by a pixel",
-                "fine_tuning",
-                ahead("lnsr", "plain", "l2_sp", "mixout", "smart", of="moved"),
+                "It helps with questions and answers", why="the language model here reads digits"
             ),
-            Claim("It helps with questions and answers", why="no language model is tuned here"),
         ],
     ),
     Paper(

@@ -8,9 +8,9 @@ STRANGERS = {"of": "strangers", "scale": 1, "unit": ""}
 POPULARITY = {"of": "popularity", "scale": 1, "unit": ""}
 
 
-def _poal(says: str, pool: str, why: str = "") -> Claim:
+def _poal(says: str, pool: str, reason: Claim | None = None) -> Claim:
     others = (f"{pool}: {name}" for name in ("random", "entropy", "mahalanobis"))
-    return Claim(says, "poal", ahead(f"{pool}: poal", *others, of="area"), why)
+    return Claim(says, "poal", ahead(f"{pool}: poal", *others, of="area"), reason=reason)
 
 
 PAPERS = [
@@ -51,8 +51,18 @@ PAPERS = [
             _poal(
                 "It is better than these, with five digits to learn",
                 "digits_0_to_4",
-                "where many classes are known the strangers are the uncertain ones, and what is "
-                "near to a class is certain already: see the plane in RESULTS.md",
+                Claim(
+                    "both of its aims mislead here: what is uncertain is a stranger, and what is "
+                    "near to a class teaches nothing",
+                    "poal",
+                    ahead(
+                        *(
+                            f"digits_0_to_4: {name}"
+                            for name in ("random", "entropy", "mahalanobis")
+                        ),
+                        of="area",
+                    ),
+                ),
             ),
         ],
     ),
@@ -74,7 +84,11 @@ PAPERS = [
                 "Both together give a better ranker for the same labels",
                 "rank",
                 ahead("ranking", "random", of="area", scale=1, unit=""),
-                "the variance harms, alone too: frequent queries are alike",
+                reason=Claim(
+                    "the variance harms, alone even more",
+                    "rank",
+                    ahead("ranking", VARIANCE, of="area", scale=1, unit=""),
+                ),
             ),
         ],
     ),

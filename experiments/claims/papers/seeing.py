@@ -1,6 +1,6 @@
 """Explanations, attacks on them and on images, uncertainty, missing labels, confounders."""
 
-from experiments.claims.claim import Claim, Paper, ahead
+from experiments.claims.claim import Claim, Paper, above, ahead
 
 NLL = {"of": "NLL", "scale": 1, "unit": " nats", "less": True}
 OPERATIONS = {"of": "million operations", "scale": 1, "unit": " million operations"}
@@ -14,6 +14,17 @@ PAPERS = [
                 "A faint pattern changes the explanation wholly",
                 "saliency_audit",
                 ahead("targeted", "honest", of="with pattern", scale=1, unit="", less=True),
+            ),
+            Claim(
+                "So it does that of a method without gradients",
+                "saliency_audit",
+                ahead(
+                    *(f"{kind}, VisualBackProp" for kind in ("targeted", "honest")),
+                    of="with pattern",
+                    scale=1,
+                    unit="",
+                    less=True,
+                ),
             ),
             Claim(
                 "The accuracy stays, to two points",
@@ -45,7 +56,13 @@ PAPERS = [
                 "It is more robust than standard adversarial training",
                 "robustness",
                 ahead("rat", "pgd", of="attacked"),
-                "a reconstruction; attacks by the cross-entropy alone flatter it",
+                "a reconstruction",
+                Claim(
+                    "its soft labels hide gradients: the margin loss breaks more of what the "
+                    "cross-entropy left",
+                    "robustness",
+                    ahead("rat", "pgd", of="lost to the margin loss"),
+                ),
             ),
         ],
     ),
@@ -94,6 +111,11 @@ PAPERS = [
                     *(f"{way}, 90 %" for way in ("ignored", "balanced", "reversed", "confused")),
                     of="digits",
                 ),
+                reason=Claim(
+                    "the features that should have no colour still tell it, in over 80 %",
+                    "confounders",
+                    above("interventional, 90 %", 80, of="colours", scale=100, unit=" %"),
+                ),
             )
         ],
     ),
@@ -132,11 +154,30 @@ PAPERS = [
                 "pseudo_labels",
                 ahead("maps of four", "classes", "from scratch", of="80 masks"),
             ),
+            *(
+                Claim(
+                    f"The mean of four networks' maps covers objects better than one: {name}",
+                    "pseudo_labels",
+                    above(name, 0, of="gain"),
+                )
+                for name in ("SmoothGrad", "Grad-CAM", "LIME")
+            ),
             Claim(
-                "Explanations of several networks are better than those of one",
+                "Masks of several networks teach more than those of one",
                 "pseudo_labels",
                 ahead("maps of four", "maps of one", of="80 masks"),
             ),
+        ],
+    ),
+    Paper(
+        "Actions in videos of sports",
+        "arXiv 2206.01038, a survey",
+        [
+            Claim(
+                "Videos tell more of an action than their images do",
+                "clips",
+                ahead("shifted both ways", "frames alone", of="accuracy"),
+            )
         ],
     ),
     Paper(
@@ -157,7 +198,12 @@ PAPERS = [
                 "That is so where both go together in 90 % of the images",
                 "confounders",
                 ahead("confused, 90 %", "ignored, 90 %", of="digits", margin=-1),
-                "features without the one lose the other",
+                reason=Claim(
+                    "features without the one lose the other: where 40 % go together it costs less "
+                    "than three points",
+                    "confounders",
+                    ahead("confused, 40 %", "ignored, 40 %", of="digits", margin=-3),
+                ),
             ),
         ],
     ),
