@@ -79,7 +79,8 @@ EVIDENCE = {
         ("--config cifar10 --target 0.8", "--config imagenet --target 0.4"),
     ),
     "generalization": Evidence(
-        "experiments.studies.generalization.run --data \"idx(path='FOLDER')\" --examples 1000",
+        "experiments.studies.generalization.run --data \"idx(path='FOLDER')\" --examples 1000 "
+        "--seeds 0",
         read.correlations,
         "1,000 images of Fashion-MNIST, hyper-parameters in place of seeds",
         earlier="which-measures-follow-the-generalisation-gap",
