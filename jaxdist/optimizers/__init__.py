@@ -7,7 +7,7 @@ one; `spfb` and `lspfb` train models whose logits are linear in the parameters, 
 from jaxdist.optimizers.autodrop import AutoDropState, autodrop
 from jaxdist.optimizers.log_linear import Bound, partition_bound
 from jaxdist.optimizers.lspfb import LspfbState, lspfb
-from jaxdist.optimizers.plateau import plateau
+from jaxdist.optimizers.plateau import PlateauState, plateau
 from jaxdist.optimizers.spfb import SpfbState, batch_majorization, spfb
 from jaxdist.rules.reset import ResetEveryState, reset_every
 
@@ -15,6 +15,7 @@ __all__ = [
     "AutoDropState",
     "Bound",
     "LspfbState",
+    "PlateauState",
     "ResetEveryState",
     "SpfbState",
     "autodrop",

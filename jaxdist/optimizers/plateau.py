@@ -1,10 +1,33 @@
 """The learning rate falls when the training loss no longer does: what AutoDrop is compared with."""
 
+from typing import NamedTuple
+
+import jax
+import jax.numpy as jnp
 import optax
 
 from jaxdist import checks
 from jaxdist.collectives import Axis
 from jaxdist.rules import base, leaves
+from jaxdist.trees import is_real
+
+
+class PlateauState(NamedTuple):
+    """State of `plateau`.
+
+    Attributes:
+        steps: taken in this epoch.
+        loss: their part of its mean loss.
+        best: the mean loss of the last epoch with a gain.
+        waited: epochs since then, or since the last drop.
+        scale: of the learning rate.
+    """
+
+    steps: jax.Array
+    loss: jax.Array
+    best: jax.Array
+    waited: jax.Array
+    scale: jax.Array
 
 
 def plateau(
@@ -16,7 +39,7 @@ def plateau(
     rtol: float = 1e-4,
     axis: Axis | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """`optax.contrib.reduce_on_plateau` on the mean loss of each epoch, called as `autodrop` is.
+    """Drops the learning rate when the mean loss of an epoch stalls; called as `autodrop` is.
 
     scale <- factor scale, after `patience` epochs whose loss is not below (1 - rtol) of the least
 
@@ -44,7 +67,7 @@ def plateau(
         >>> scales
         [1.0, 1.0, 1.0, 1.0, 1.0, 0.5]
 
-    Reference: optax, which computes it.
+    Reference: `optax.contrib.reduce_on_plateau`, read; its branches are refused in a `shard_map`.
     """
     del axis
     checks.check_integer("steps_per_epoch", steps_per_epoch, 1)
@@ -54,14 +77,26 @@ def plateau(
     if total_steps is not None:
         first = (patience + 1) * steps_per_epoch
         checks.check_integer("total_steps", total_steps, first, note=", when a drop can first come")
-    tx = optax.contrib.reduce_on_plateau(factor, patience, rtol, accumulation_size=steps_per_epoch)
+
+    def init(params):
+        del params
+        return PlateauState(
+            base.counter(), jnp.float32(0), jnp.float32(jnp.inf), base.counter(), jnp.float32(1)
+        )
 
     def update(updates, state, params=None, *, value=None, only=base.PARTS, **_):
         if not base.parts(only).local:
             return updates, state
         if value is None:
             raise ValueError("value=None: allowed for plateau is tx.update(..., value=loss)")
-        updates, new = tx.update(updates, state, params, value=value)
-        return updates, leaves.like(new, state)
+        steps, loss = (state.steps + 1) % steps_per_epoch, state.loss + value / steps_per_epoch
+        ended = steps == 0
+        gain = ended & (loss < (1 - rtol) * state.best)
+        waited = jnp.where(gain, 0, state.waited + ended)
+        scale = jnp.where(waited == patience, factor * state.scale, state.scale)
+        best, loss = jnp.where(gain, loss, state.best), jnp.where(ended, 0, loss)
+        new = PlateauState(steps, loss, best, waited % patience, scale)
+        scaled = lambda u: (scale * u).astype(u.dtype) if is_real(u) else u
+        return jax.tree.map(scaled, updates), leaves.like(new, state)
 
-    return optax.GradientTransformationExtraArgs(tx.init, update)
+    return optax.GradientTransformationExtraArgs(init, update)

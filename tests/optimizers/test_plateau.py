@@ -3,8 +3,10 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 import pytest
 
+from jaxdist import Workers
 from jaxdist.optimizers import plateau
 
 
@@ -21,6 +23,21 @@ def test_it_drops_after_epochs_without_a_gain():
         wanted.append(scale)
     assert scales[2::3].tolist() == wanted
     assert wanted[-1] < 0.1
+
+
+@pytest.mark.parametrize("devices", [1, 2])
+def test_each_worker_does_what_optax_does_with_its_losses(devices):
+    workers, one = Workers.create(2, devices=jax.devices()[:devices]), jnp.ones(())
+    losses = np.random.default_rng(0).uniform(1, 2, (2, 30)).astype(np.float32)
+    ours = plateau(3, factor=0.5, patience=2)
+    theirs = optax.contrib.reduce_on_plateau(0.5, 2, accumulation_size=3)
+
+    def scales(tx, state, losses):
+        return jax.lax.scan(lambda s, loss: tx.update(one, s, value=loss)[::-1], state, losses)[1]
+
+    program = workers.spmd(lambda t, *own: (t, scales(ours, *own)))
+    _, found = program(0, jax.vmap(ours.init)(jnp.ones(2)), losses)
+    np.testing.assert_array_equal(found, [scales(theirs, theirs.init(one), of) for of in losses])
 
 
 def test_a_sync_by_itself_needs_no_loss_and_a_step_does():

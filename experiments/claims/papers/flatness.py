@@ -11,6 +11,8 @@ RIVALS = {
 MEASURES = ("trace", "frobenius_norm", "largest_eigenvalue", "epsilon_sharpness", "pac_bayes")
 
 GAP = {"scale": 1, "unit": " (log10)", "less": True}
+NATS = {"scale": 1, "unit": " nats"}
+PEAK = ("width 32", "width 8", "width 128")
 ILL = "breast cancer, one scale"
 SCHEDULES = [f"200 epochs, {name}" for name in ("given drops", "cosine", "plateau")]
 
@@ -68,10 +70,20 @@ PAPERS = [
                 for where, of in (("labels", "wrong"), ("data", "noise"))
             ),
             Claim(
-                "It follows the test error as networks become wider",
+                "The test error has a second peak where networks begin to learn all labels",
                 "noise",
-                above("lpf", 0, of="width"),
-                "the double descent is not seen here: the error only falls",
+                ahead(*PEAK, of="test error"),
+            ),
+            Claim(
+                "The measure follows that double descent",
+                "noise",
+                ahead(*PEAK, of="lpf", **NATS),
+                reason=Claim(
+                    "it contains the training loss, which is large in narrow networks: what the "
+                    "filter adds to that has the peak",
+                    "noise",
+                    ahead(*PEAK, of="rise", **NATS),
+                ),
             ),
             *_flat("right labels", "right labels"),
             *_flat("40 % wrong", "wrong labels"),

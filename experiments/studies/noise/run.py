@@ -41,7 +41,11 @@ LABELS = {
     "noise": "noise / deviation of pixels",
     "width": "hidden units",
 }
-SHOWN = {"test error": "test error (part of the images)", "lpf": "low-pass filtered loss (nats)"}
+SHOWN = {
+    "test error": "test error (part)",
+    "lpf": "filtered loss (nats)",
+    "rise": "the same less the loss (nats)",
+}
 ROWS = [f"{name} {value:g}" for name, values in SWEEPS.items() for value in values]
 SHORT, LONG = (300, 4000, 3e-3), (1400, 20_000, 1e-2)  # examples, steps and rate
 
@@ -81,10 +85,11 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     problem = sharpness.Problem.of_task(task, point.state)
     data = sharpness.batches(examples, size)
     given = {"key": jax.random.key(0), "data": data, "balanced": True}
-    return {f"{part} error": 1 - of for part, of in right.items()} | {
+    found = {f"{part} error": 1 - of for part, of in right.items()} | {
         name: sharpness.MEASURES[name](problem, point.params, **given, **options).value
         for name, options in MEASURES.items()
     }
+    return found | {"rise": found["lpf"] - problem(point.params, examples)}
 
 
 def scores(found: fitting.Table) -> dict[str, dict[str, list[float]]]:
@@ -102,8 +107,8 @@ def scores(found: fitting.Table) -> dict[str, dict[str, list[float]]]:
 
 def draw(found: fitting.Table, path: Path) -> None:
     """The test error and the low-pass filtered loss in each sweep, mean and deviation."""
-    with pictures.figure(path, pictures.WIDTHS["page"], 3.2, panels.ENDINGS) as figure:
-        grid = figure.subplots(2, len(SWEEPS), sharex="col", sharey="row")
+    with pictures.figure(path, pictures.WIDTHS["page"], 4.2, panels.ENDINGS) as figure:
+        grid = figure.subplots(len(SHOWN), len(SWEEPS), sharex="col", sharey=False)
         for row, (measure, label) in zip(grid, SHOWN.items(), strict=True):
             row[0].set_ylabel(label)
             for axes, (name, values) in zip(row, SWEEPS.items(), strict=True):
@@ -114,7 +119,6 @@ def draw(found: fitting.Table, path: Path) -> None:
         for axes, label in zip(grid[-1], LABELS.values(), strict=True):
             axes.set_xlabel(label)
         grid[-1, -1].set_xscale("log", base=2)
-        grid[-1, 0].set_yscale("log")
 
 
 if __name__ == "__main__":
