@@ -13,15 +13,20 @@ SKEWED = Claim(
     WEIGHTS,
     ahead("few classes, probe norms", "few classes, training norms", of="accuracy"),
 )
-OWN_SHARD = {
+UNEQUAL = {
     workers: Claim(
-        "norms of a worker's own batches trust whoever has an easy shard: with all else alike, "
-        "norms on common examples do better",
+        "where all shards are good, unequal weights waste some: with the same rate, a whole pull "
+        "and no prox, equal weights are ahead",
         WEIGHTS,
-        ahead(*(f"{workers} workers, {of} norms" for of in ("probe", "training")), of="accuracy"),
+        ahead(f"{workers} workers, local SGD", f"{workers} workers, training norms", of="accuracy"),
     )
     for workers in (8, 16)
 }
+LEADERS = Claim(
+    "pulls to leaders favour their classes: with IID shards it is not half a point behind",
+    "stability",
+    ahead("IID at x 0.25, AL-DSGD", "IID at x 0.25, D-PSGD", of="worst worker", margin=-0.5),
+)
 TRACE = {"scale": 1, "unit": " (log10)", "less": True}
 RATE = Claim(
     "it is the learning rate that makes minima flat: local SGD at twice the rate is flatter",
@@ -86,7 +91,7 @@ PAPERS = [
                     f"converges faster than {whom}, with 8 workers",
                     EIGHT,
                     others,
-                    OWN_SHARD[8],
+                    UNEQUAL[8],
                     of="over the run",
                 )
             ),
@@ -98,7 +103,7 @@ PAPERS = [
                     f"ends at a better optimum than {whom}, with {workers} workers",
                     (f"centre_{workers}", f"{workers} workers"),
                     others,
-                    OWN_SHARD.get(workers),
+                    UNEQUAL[max(workers, 8)],
                     of="accuracy",
                 )
             ),
@@ -116,7 +121,7 @@ PAPERS = [
                     f"needs fewer syncs than {whom}: it is better with a quarter of them",
                     ("periods", "every 64 steps"),
                     others,
-                    OWN_SHARD[8],
+                    UNEQUAL[8],
                     theirs="every 16 steps",
                     of="accuracy",
                 )
@@ -151,7 +156,7 @@ PAPERS = [
                     f"MGRAWA's weights give a better optimum than equal ones: {setting}",
                     WEIGHTS,
                     ahead(f"{setting}, training norms", f"{setting}, local SGD", of="accuracy"),
-                    reason=OWN_SHARD[8],
+                    reason=UNEQUAL[8],
                 )
                 for setting in ("one noisy worker", "one with wrong labels")
             ),
@@ -191,6 +196,7 @@ PAPERS = [
                         *(f"rate x {rate}, {name}" for name in ("AL-DSGD", "D-PSGD", "MATCHA")),
                         of="worst worker",
                     ),
+                    reason=LEADERS,
                 )
                 for rate, which in ((0.25, "low"), (4, "usual"), (16, "at the edge of stability"))
             ),

@@ -119,7 +119,8 @@ GRIDS = {
         {
             f"rate x {rate}": SKEWED | {"schedule": "constant", "rate": rate}
             for rate in (0.25, 1, 4, 8, 16, 32)
-        },
+        }
+        | {"IID at x 0.25": SKEWED | {"shards": "iid", "schedule": "constant", "rate": 0.25}},
         {name: [{"rule": rule}] for name, rule in GOSSIP.items()},
         LONELY,
     ),
