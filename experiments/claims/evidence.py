@@ -69,7 +69,10 @@ EVIDENCE = {
     "same_rate": _grid("same_rate", "cifar10", flatness=True),
     "weights": Evidence("experiments.studies.tuned.weights", read.rows("weights.json"), "digits"),
     **{name: _grid(name, "cifar10_decentralized") for name in ("graph", "stability")},
-    **{name: _grid(name, "flat_cifar10_sgd") for name in ("flat", "losses", "memorising")},
+    **{
+        name: _grid(name, "flat_cifar10_sgd")
+        for name in ("flat", "filters", "losses", "memorising")
+    },
     "drops": _grid("drops", "autodrop_cifar10"),
     "clock": Evidence(
         "experiments.studies.tuned.clock",

@@ -21,7 +21,7 @@ def test_it_can_be_tried_with_every_method(tmp_path, monkeypatch, capsys):
     words += ["--learning_rate", "0.1"]  # so that three steps tell the methods apart
     fine_tuning.main(words)
     found = json.loads((tmp_path / "fine_tuning.json").read_text())
-    assert [*found] == ["scratch", "plain", "l2_sp", "mixout", "smart", "lnsr"]
+    assert [*found] == ["scratch", "plain", "l2_sp", "mixout", "smart", "lnsr", "smart_random"]
     assert len({each["test"][0] for each in found.values()}) > 2
     assert (tmp_path / "fine_tuning.png").exists()
     monkeypatch.setattr(fine_tuning, "make_fit", None)

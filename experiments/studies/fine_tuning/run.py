@@ -39,6 +39,7 @@ STRENGTHS: dict[str, tuple[float, ...]] = {
     "mixout": (0.1, 0.3, 0.6),
     "smart": (0.3, 1.0, 3.0),
     "lnsr": (0.01, 0.1, 1.0),
+    "smart_random": (0.3, 1.0, 3.0),
 }
 """Of each method: the weight of its penalty, or the part that mixout exchanges."""
 SIGMA = 0.05  # of LNSR's noise on the output of the first layer
@@ -177,6 +178,8 @@ def make_fit(
         at = functools.partial(continual.mixout, rate=strength)
     elif method == "smart":
         task = objectives.trades(task, beta=strength, symmetric=True, epsilon=EPSILON, steps=1)
+    elif method == "smart_random":
+        task = shaken(task, strength)
     elif method == "lnsr":
         task = tasks.lnsr(model, dataset, sigma=SIGMA, coef=strength)
     x, y = dataset.train[np.arange(len(dataset.train))]
@@ -196,6 +199,19 @@ def make_fit(
         return params, state
 
     return fit
+
+
+def shaken(task: Task, strength: float) -> Task:
+    """The penalty of SMART for a change as large in a random direction, which LNSR's noise has."""
+
+    def loss(params, state, batch, key):
+        (x, y), (key, of_signs) = batch, jax.random.split(key)
+        moved = jnp.clip(x + 255 * EPSILON * jax.random.rademacher(of_signs, x.shape), 0, 255)
+        p, q = (jax.nn.log_softmax(task.forward(params, state, (a, y), key)[0]) for a in (x, moved))
+        value, rest = task.loss(params, state, batch, key)
+        return value + strength * ((jnp.exp(p) - jnp.exp(q)) * (p - q)).sum(-1).mean(), rest
+
+    return task._replace(loss=loss)
 
 
 def accuracy(task: Task, point: tuple[Any, Any], batch: Any, moved: int = 0) -> float:

@@ -145,6 +145,16 @@ GRIDS = {
         {"SGD": product(gradient=["plain"], rate=rates(0.05, 8, 16))}
         | {name: product(gradient=of, rate=rates(0.15, 4.5, 4)) for name, of in GRADIENTS.items()},
     ),
+    "filters": Grid(
+        "LPF-SGD with wider filters than `flat` lets it choose, and ASAM as it has chosen there",
+        "small_digits_alone",
+        {"40 % wrong": {"label_noise": 0.4, "rate": 0.47}},
+        {"ASAM": [{"gradient": "asam(rho=2.0)"}]}
+        | {
+            f"gamma {g}": [{"gradient": f"lpf(gamma={g}, num_samples=2)"}]
+            for g in (0.06, 0.09, 0.12)
+        },
+    ),
     "drops": Grid(
         "Learning rates that fall by themselves, and by a schedule",
         "small_digits_alone",
