@@ -82,10 +82,9 @@ EVIDENCE = {
         ("--config cifar10 --target 0.8", "--config imagenet --target 0.4"),
     ),
     "generalization": Evidence(
-        "experiments.studies.generalization.run --data \"idx(path='FOLDER')\" --examples 1000 "
-        "--seeds 0",
+        "experiments.studies.generalization.run --seeds 0",
         read.correlations,
-        "1,000 images of Fashion-MNIST, hyper-parameters in place of seeds",
+        "300 digits, 48 networks; hyper-parameters in place of seeds",
         earlier="which-measures-follow-the-generalisation-gap",
     ),
     "noise": Evidence(

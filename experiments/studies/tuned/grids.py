@@ -146,10 +146,21 @@ GRIDS = {
         | {name: product(gradient=of, rate=rates(0.15, 4.5, 4)) for name, of in GRADIENTS.items()},
     ),
     "filters": Grid(
-        "LPF-SGD with wider filters than `flat` lets it choose, and ASAM as it has chosen there",
+        "LPF-SGD with other filters than `flat` lets it choose, and ASAM as it has chosen there",
         "small_digits_alone",
         {"40 % wrong": {"label_noise": 0.4, "rate": 0.47}},
-        {"ASAM": [{"gradient": "asam(rho=2.0)"}]}
+        {
+            "ASAM": [{"gradient": "asam(rho=2.0)"}],
+            "two whole batches": [
+                {"gradient": "lpf(gamma=0.06, num_samples=2, split_batch=False)"}
+            ],
+        }
+        | {
+            f"elementwise {g}": [
+                {"gradient": f"lpf(gamma={g}, num_samples=2, scale='elementwise')"}
+            ]
+            for g in (0.5, 0.8)
+        }
         | {
             f"gamma {g}": [{"gradient": f"lpf(gamma={g}, num_samples=2)"}]
             for g in (0.06, 0.09, 0.12)
