@@ -34,7 +34,6 @@ Judge = Callable[[Numbers], Finding]
 
 PROOF = "a theorem, which no run can show"
 """Why there is no evidence."""
-NO_REASON = "no reason was found"
 
 
 class Claim(NamedTuple):

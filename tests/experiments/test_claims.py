@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from experiments.claims import __main__ as command
-from experiments.claims.claim import NO_REASON, Verdict, above, ahead
+from experiments.claims.claim import Verdict, above, ahead
 from experiments.claims.evidence import EVIDENCE
 from experiments.claims.page import FOUND, PAGE, judged, page
 from experiments.claims.papers import PAPERS
@@ -34,13 +34,11 @@ def test_every_claim_has_evidence_or_says_why_not():
     assert {*EVIDENCE} == {claim.evidence for claim in CLAIMS + REASONS if claim.evidence}
 
 
-def test_what_does_not_hold_has_a_reason_that_does_or_says_that_it_has_none():
+def test_what_does_not_hold_has_a_reason_that_does():
     found = {file.stem: json.loads(file.read_text()) for file in FOUND.iterdir()}
     failed = [claim for claim in CLAIMS if judged(claim, found).verdict == Verdict.FAILS]
     explained = lambda claim: claim.reason and judged(claim.reason, found).verdict == Verdict.HOLDS
-    assert [
-        claim.says for claim in failed if not (explained(claim) or NO_REASON in claim.why)
-    ] == []
+    assert [claim.says for claim in failed if not explained(claim)] == []
 
 
 def test_what_it_links_to_is_there():

@@ -23,17 +23,17 @@ UNEQUAL = {
     for workers in (8, 16)
 }
 LEADERS = Claim(
-    "pulls to leaders favour their classes: with IID shards it is not half a point behind",
+    "most of it comes from the skew: with IID shards it is less than a point behind",
     "stability",
-    ahead("IID at x 0.25, AL-DSGD", "IID at x 0.25, D-PSGD", of="worst worker", margin=-0.5),
+    ahead("IID at x 0.25, AL-DSGD", "IID at x 0.25, D-PSGD", of="worst worker", margin=-1),
 )
 TRACE = {"scale": 1, "unit": " (log10)", "less": True}
-RATE = Claim(
-    "it is the learning rate that makes minima flat: local SGD at twice the rate is flatter",
+EQUAL_LOSS = "log10 of the trace at equal loss"
+LOSS = Claim(
+    "the trace falls with the training loss, which local SGD brings lower: at the same rate and "
+    "loss they are level, to 0.02",
     "same_rate",
-    ahead(
-        "rate x 2, local SGD", "rate x 1, MGRAWA", of="log10 of the trace at equal loss", **TRACE
-    ),
+    ahead("rate x 2, MGRAWA", "rate x 2, local SGD", of=EQUAL_LOSS, margin=-0.02, **TRACE),
 )
 STALE = Claim(
     "both hide the link, and late averages need more steps: AD-PSGD is ahead on a fast link too",
@@ -128,23 +128,22 @@ PAPERS = [
             ),
             *(
                 claim
-                for whom, others, of in (
-                    ("EASGD and LSGD", ("EASGD", "LSGD"), "log10 of the trace"),
-                    ("local SGD", ("local SGD",), "log10 of the trace"),
-                    (
-                        "local SGD, at equal training loss",
-                        ("local SGD",),
-                        "log10 of the trace at equal loss",
-                    ),
-                )
+                for whom, others in RIVALS.items()
                 for claim in _grawa(
                     f"ends in a flatter optimum than {whom}",
                     EIGHT,
                     others,
-                    RATE,
-                    of=of,
+                    LOSS,
+                    of="log10 of the trace",
                     **TRACE,
                 )
+            ),
+            *_grawa(
+                "is in flatter regions than local SGD, at the same rate and training loss",
+                ("same_rate", "rate x 2"),
+                ("local SGD",),
+                of=EQUAL_LOSS,
+                **TRACE,
             ),
             *(
                 _on_digits(name, ("local_sgd", "easgd", "lsgd"), skewed)

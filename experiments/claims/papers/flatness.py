@@ -1,6 +1,6 @@
 """Flat minima, learning rates that fall by themselves, losses for wrong labels, SPFB."""
 
-from experiments.claims.claim import NO_REASON, PROOF, Claim, Paper, above, ahead
+from experiments.claims.claim import PROOF, Claim, Paper, above, ahead
 from experiments.studies.tuned.grids import COEFFICIENTS
 
 RIVALS = {
@@ -15,6 +15,19 @@ NATS = {"scale": 1, "unit": " nats"}
 PEAK = ("width 32", "width 8", "width 128")
 ILL = "breast cancer, one scale"
 SCHEDULES = [f"200 epochs, {name}" for name in ("given drops", "cosine", "plateau")]
+FILTERS = ("gamma 0.09", "two whole batches", "elementwise 0.5")
+DIRECTION = Claim(
+    "what is left to differ is a random direction against the worst: with a wider filter, with "
+    "ASAM's compute or with its scale it stays behind",
+    "filters",
+    ahead(*(f"40 % wrong, {name}" for name in ("ASAM", *FILTERS)), of="accuracy"),
+)
+PIXELS = Claim(
+    "SMART's noise is on the pixels, which suits images, and its penalty on the answer: it needs "
+    "no adversary to be ahead of our reconstruction",
+    "language_model",
+    ahead("smart_random", "lnsr", of="test"),
+)
 
 
 def _stronger(evidence: str, kind: str, noise: int, says: str, reason=None) -> Claim:
@@ -31,6 +44,7 @@ def _flat(setting: str, labels: str) -> list[Claim]:
             f"LPF-SGD generalises better than {whom}, with {labels}",
             "flat",
             ahead(*(f"{setting}, {each}" for each in ("LPF-SGD", *others)), of="accuracy"),
+            reason=DIRECTION if "ASAM" in others and "wrong" in setting else None,
         )
         for whom, others in RIVALS.items()
     ]
@@ -192,7 +206,7 @@ PAPERS = [
                     f"{says} than {whom}: {model}",
                     evidence,
                     ahead("lnsr", *others, of=of),
-                    f"a reconstruction; {NO_REASON}" * (whom == "SMART"),
+                    reason=PIXELS if whom == "SMART" else None,
                 )
                 for model, evidence in (
                     ("a language model", "language_model"),
