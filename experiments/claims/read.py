@@ -160,14 +160,14 @@ def followed(folder: Path) -> Numbers:
 
 
 def errors(folder: Path) -> Numbers:
-    """Of `studies.sample_complexity`: how near the fit is to a seed's errors, on average."""
+    """Of `studies.sample_complexity`: how near the fit is to a seed's errors, and their slope."""
     found = json.loads((folder / "sample_complexity.json").read_text())
     measured = np.array([of["test_errors"] for of in found["errors"]]).T
-    apart = lambda values: (np.abs(values - measured) / measured).mean(1)
-    return {
-        "fit": {"agreement": 1 - apart(found["fits"]["cube"]["curve"])},
-        "mean of the seeds": {"agreement": 1 - apart(measured.mean(0))},
-    }
+    apart = (np.abs(found["fits"]["cube"]["curve"] - measured) / measured).mean(1)
+    slopes, _ = np.polyfit(
+        np.log([of["examples"] for of in found["errors"]]), np.log(measured.T), 1
+    )
+    return {"fit": {"agreement": 1 - apart}, "exponent": {"measured": -slopes}}
 
 
 def _by_measure(seeds: Sequence[Mapping[str, Any]]) -> dict[str, list[float]]:

@@ -22,6 +22,11 @@ DIRECTION = Claim(
     "filters",
     ahead(*(f"40 % wrong, {name}" for name in ("ASAM", *FILTERS)), of="accuracy"),
 )
+BETWEEN = Claim(
+    "d is a whole number, and the error falls faster than N^(-1/2), which the best one, 2, gives",
+    "sample_complexity_digits",
+    above("exponent", 0.5, of="measured"),
+)
 PIXELS = Claim(
     "SMART's noise is on the pixels, which suits images, and its penalty on the answer: it needs "
     "no adversary to be ahead of our reconstruction",
@@ -190,6 +195,7 @@ PAPERS = [
                 f"The estimate fits the measured errors, to a tenth of them: {data}",
                 evidence,
                 above("fit", 0.9, of="agreement"),
+                reason=BETWEEN if data == "digits" else None,
             )
             for data, evidence in (
                 ("Fashion-MNIST", "sample_complexity"),
