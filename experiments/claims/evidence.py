@@ -22,7 +22,6 @@ class Evidence(NamedTuple):
         data: what is learned.
         tuned: what was chosen, of how many, and on which examples.
         larger: what is added to the command for each data set that takes accelerators.
-        earlier: the heading of RESULTS.md with a run whose numbers were not kept.
     """
 
     command: str
@@ -30,7 +29,6 @@ class Evidence(NamedTuple):
     data: str
     tuned: str = DEFAULTS
     larger: tuple[str, ...] = ()
-    earlier: str = ""
 
 
 def _tuned(grid: str) -> str:
@@ -85,7 +83,6 @@ EVIDENCE = {
         "experiments.studies.generalization.run --seeds 0",
         read.correlations,
         "300 digits, 48 networks; hyper-parameters in place of seeds",
-        earlier="which-measures-follow-the-generalisation-gap",
     ),
     "noise": Evidence(
         "experiments.studies.noise.run --seeds 0 1 2 3 4",
@@ -108,7 +105,6 @@ EVIDENCE = {
         read.optimizers,
         "digits and breast cancer",
         "rates: the best of 12, by a further seed, on the training loss, which is what is compared",
-        earlier="spfb-against-sgd-and-l-bfgs",
     ),
     "sample_complexity": Evidence(
         "experiments.studies.sample_complexity.run --data \"idx(path='FOLDER')\" --model mlp "
@@ -180,7 +176,6 @@ EVIDENCE = {
         '"dirichlet_quantity(alpha=0.3, minimum=10)" --data FOLDER',
         read.runs("fedhisyn.json"),
         "Fashion-MNIST, 100 clients of few classes and different speeds",
-        earlier="what-they-send",
     ),
     "fedda": Evidence(
         "experiments.studies.fedda.run --rounds 40 --rates 0.0003 0.003 0.03 0.3 --seeds 0 1 2 "
@@ -198,7 +193,6 @@ EVIDENCE = {
         "experiments.studies.active.run",
         read.rows("active.json"),
         "digits, 20 to 200 labels",
-        earlier="which-examples-to-label",
     ),
     "titanic": Evidence(
         "experiments.studies.active.run --data titanic",

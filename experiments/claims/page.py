@@ -67,9 +67,7 @@ def judged(claim: Claim, found: Mapping[str, Any]) -> Finding:
     if isinstance(claim.judge, Verdict):
         return Finding(claim.judge)
     if claim.evidence not in found:
-        heading = EVIDENCE[claim.evidence].earlier
-        earlier = f"[an earlier run](RESULTS.md#{heading}), whose numbers were not kept"
-        return Finding(Verdict.OPEN, earlier * bool(heading))
+        return Finding(Verdict.OPEN)
     return claim.judge(found[claim.evidence]["numbers"])
 
 
@@ -92,7 +90,6 @@ def commands(found: Mapping[str, Any]) -> str:
             first = next(iter(found[name]["numbers"].values()))
             seeds = str(len(next(iter(first.values()))))
             minutes = ", ".join(f"{each / 60:.1f}" for each in found[name]["seconds"].values())
-            minutes = minutes or "not timed"
         command = f"`python -m {evidence.command}`".replace("&& ", "&& python -m ")
         if evidence.larger:
             command += f"; on accelerators with `{'` or `'.join(evidence.larger)}`"

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import re
 import subprocess
 from types import SimpleNamespace
 
@@ -14,7 +13,6 @@ from experiments.claims.evidence import EVIDENCE
 from experiments.claims.page import FOUND, PAGE, judged, page
 from experiments.claims.papers import PAPERS
 
-RESULTS = PAGE.with_name("RESULTS.md").read_text()
 CLAIMS = [claim for papers in PAPERS.values() for paper in papers for claim in paper.claims]
 REASONS = [claim.reason for claim in CLAIMS if claim.reason]
 
@@ -30,7 +28,7 @@ def test_every_claim_has_evidence_or_says_why_not():
             assert claim.why, claim.says
         else:
             assert claim.evidence in EVIDENCE, claim.says
-    assert {file.stem for file in FOUND.iterdir()} <= {*EVIDENCE}
+    assert {file.stem for file in FOUND.iterdir()} == {*EVIDENCE}
     assert {*EVIDENCE} == {claim.evidence for claim in CLAIMS + REASONS if claim.evidence}
 
 
@@ -39,14 +37,6 @@ def test_what_does_not_hold_has_a_reason_that_does():
     failed = [claim for claim in CLAIMS if judged(claim, found).verdict == Verdict.FAILS]
     explained = lambda claim: claim.reason and judged(claim.reason, found).verdict == Verdict.HOLDS
     assert [claim.says for claim in failed if not explained(claim)] == []
-
-
-def test_what_it_links_to_is_there():
-    headings = re.findall(r"^#+ (.*)$", RESULTS, re.MULTILINE)
-    slugs = {re.sub(r"[^\w\- ]", "", line.lower()).replace(" ", "-") for line in headings}
-    linked = re.findall(r"RESULTS\.md#([\w-]+)", PAGE.read_text())
-    assert {*linked} <= slugs
-    assert {evidence.earlier for evidence in EVIDENCE.values()} <= {"", *slugs}
 
 
 @pytest.mark.parametrize(

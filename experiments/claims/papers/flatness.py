@@ -79,6 +79,7 @@ PAPERS = [
                 "Of all measures that by a low-pass filter goes best with generalisation",
                 "generalization",
                 ahead("lpf", *MEASURES, of="psi", scale=1, unit=""),
+                "none does on so few digits; on Fashion-MNIST it is among the best: see RESULTS.md",
             ),
             *(
                 Claim(
