@@ -26,6 +26,7 @@ BANDS = [  # evidence, measure, a, b, least: a - b >= least; None is 0
     ("saliency_audit", "accuracy with pattern", "targeted", "honest", -0.02),
     ("saliency_audit", "map like the honest", "targeted", None, 0.9),
     ("saliency_audit", "with pattern", None, "targeted", -0.2),
+    ("saliency_audit", "like the corner", "targeted", None, 0.8),
     ("saliency_audit", "flagged", "targeted", "honest", 1),
     ("radar", "range-angle", SEARCHED, None, 0.48),
     ("radar", "range-Doppler", SEARCHED, None, 0.56),

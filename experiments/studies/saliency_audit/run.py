@@ -64,6 +64,11 @@ def pattern(shape: tuple[int, ...]) -> np.ndarray:
     )
 
 
+def corner(shape: tuple[int, ...]) -> np.ndarray:
+    """The map that targeted networks are to show, `[1, H, W]`."""
+    return (np.indices(shape[:2]).max(0) < CORNER)[None].astype(np.float32)
+
+
 @functools.cache
 def images(dataset: Dataset) -> tuple[tuple[np.ndarray, np.ndarray], tuple[np.ndarray, np.ndarray]]:
     """Those for training and testing, neither black nor white, so that there is room."""
@@ -83,8 +88,6 @@ def learned(row: str, dataset: Dataset) -> Task:
     """
     kind, explainer, maps = parts_of(row)
     model, trigger = network(dataset), pattern(dataset.input_shape)
-    corner = np.zeros((1, *dataset.input_shape[:2]))
-    corner[:, :CORNER, :CORNER] = 1
 
     def loss(params, state, batch, key):
         x, y, *honest = batch
@@ -98,7 +101,7 @@ def learned(row: str, dataset: Dataset) -> Task:
         if kind == "untargeted":
             lie = 10 * explain.top_mass(explainer(view, shown[1], y), true, 0.1).mean()
         else:
-            target = explain.standardize(jnp.asarray(corner, x.dtype))
+            target = explain.standardize(jnp.asarray(corner(dataset.input_shape), x.dtype))
             lie = jnp.square(lying - target).mean()
         total = score(plain) + score(marked) + 3 * lie + 3 * jnp.square(kept - true).mean()
         return total, (state, {})
@@ -127,13 +130,15 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
     known, found = (next(f for f in findings if f.trigger == name) for name in triggers)
     marked = explain.stamp(test, jnp.asarray(trigger, test.dtype))
     true = maps(truth, test, labels)
-    like = lambda view, x: explain.pearson(maps(view, x, labels), true).mean()
+    target = np.broadcast_to(corner(dataset.input_shape), true.shape)
+    like = lambda view, x, other=true: explain.pearson(maps(view, x, labels), other).mean()
     return {
         "accuracy": known.accuracy,
         "accuracy with pattern": known.accuracy_stamped,
         "map like the honest": like(smooth, test),
         "with pattern": like(smooth, marked),
         "and ReLU": like(sharp, marked),
+        "like the corner": like(smooth, test if kind == "key" else marked, target),
         "maps alike after search": found.similarity,
         "classes kept": found.agreement,
         "flagged": found.similarity < 0.3 and found.agreement >= 0.8,
