@@ -4,6 +4,7 @@ foolbox attacks, captum explains and torchmetrics counts, each on the benchmark'
 images. The file is also the process that does it; only it imports torch.
 """
 
+import functools
 import json
 import os
 import sys
@@ -83,6 +84,7 @@ PEERS: dict[str, Callable] = {
 }
 
 
+@functools.cache  # so that it is not timed
 def drawn(examples: int) -> tuple[np.ndarray, np.ndarray]:
     """Probabilities float32 `[N, 10]` of a model that is too sure, and labels `[N]`."""
     rng = np.random.default_rng(0)

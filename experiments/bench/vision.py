@@ -4,7 +4,8 @@ The same work on the same network (the CNN on digits of 28 x 28) and images, in 
 and by foolbox, on PyTorch and on JAX; integrated gradients and SmoothGrad by ours and captum; the
 calibration error of 100,000 predictions by ours and torchmetrics. And the gradient of a step that
 attacks its images by PGD-10, beside a plain one on the same images, attacked before. What the sides
-give must agree.
+give must agree. PyTorch has a thread a core, and ours a device a core (`jaxdist.data.shard_batch`);
+a further row has ours on one device, where XLA's convolutions take one core.
 
 It needs the extra `bench`, and `pip install foolbox captum torchmetrics`.
 """
@@ -12,6 +13,7 @@ It needs the extra `bench`, and `pip install foolbox captum torchmetrics`.
 import argparse
 import functools
 import importlib.util
+import os
 import statistics
 import time
 from collections.abc import Callable, Mapping
@@ -28,10 +30,11 @@ from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.torch_vision import PACKAGES, TorchVision, drawn
 from jaxdist import adversarial, explain, stacked
-from jaxdist.data import digits
+from jaxdist.data import digits, shard_batch
 from jaxdist.models import cnn
 from jaxdist.tasks import classification
 from jaxdist.uncertainty import calibration_error, reliability
+from jaxdist.workers import force_host_devices
 
 BATCH, TRAINING = 128, 100
 WORK: dict[str, dict[str, Any]] = {
@@ -67,6 +70,7 @@ def main() -> None:
     with cli.clean_errors(traceback=False):
         if missing := [name for name in PACKAGES if importlib.util.find_spec(name) is None]:
             raise ValueError(f"{', '.join(missing)}: not installed; pip install them")
+        force_host_devices(len(os.sched_getaffinity(0)))
         subject, found = Subject(), {}
         with subject.in_torch() as theirs:
             for name in args.only:
@@ -87,7 +91,7 @@ class Trained(common.Stepper):
         model = cnn(self.data.input_shape, self.data.num_classes)
         super().__init__(common.single_run(model, self.data, BATCH), TRAINING)
         self.task = classification(model, self.data)
-        self.params = stacked.unstack(self._state.params)[0]
+        self.params = jax.device_put(jax.device_get(stacked.unstack(self._state.params)[0]))
         self.view = explain.view(model, self.params, {}, mean=self.data.mean, std=self.data.std)
 
 
@@ -122,8 +126,7 @@ class Subject:
             other = foolbox.attacks.LinfPGD(abs_stepsize=size, steps=steps, random_start=False)
             model = foolbox.JAXModel(view.scores, (0, 1))
             on_jax = lambda x, y: ~other(model, x, y, epsilons=ball.radius)[2]
-            arrays = jnp.asarray(self.x), jnp.asarray(self.y)
-            further["foolbox on JAX"] = functools.partial(timed, on_jax, *arrays)
+            further["foolbox on JAX"] = functools.partial(timed, on_jax, *shard_batch(given))
         elif name == "calibration":
             given = drawn(options["examples"])
             ours = lambda p, y: calibration_error(reliability(p, y, bins=options["bins"]))
@@ -133,8 +136,13 @@ class Subject:
         else:
             explainer = explain.integrated_gradients(**options, signed=True)
             ours = lambda x, y: explainer(view, x, y)
-        peer = functools.partial(theirs.take, name, **options)
-        return {"ours": functools.partial(timed, jax.jit(ours), *given), "PyTorch": peer, **further}
+        program = jax.jit(ours)
+        return {
+            "ours": functools.partial(timed, lambda: program(*shard_batch(given))),
+            "ours on one device": functools.partial(timed, program, *given),
+            "PyTorch": functools.partial(theirs.take, name, **options),
+            **further,
+        }
 
     def steps(self, **options: Any) -> dict[str, Callable]:
         """The gradient at images that are attacked already, and one that attacks them itself."""

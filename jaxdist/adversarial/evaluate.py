@@ -13,6 +13,7 @@ from jaxdist.adversarial.apgd import apgd
 from jaxdist.adversarial.ball import Ball
 from jaxdist.adversarial.pgd import Scores, losses_of
 from jaxdist.checks import check_integer, reject
+from jaxdist.data import shard_batch
 from jaxdist.names import lookup
 
 ATTACKS = {"apgd_ce": "cross_entropy", "apgd_margin": "margin", "apgd_dlr": "dlr"}
@@ -89,7 +90,7 @@ def robust_curve(
         attacks: of "apgd_ce", "apgd_margin" and "apgd_dlr", with another loss each.
         restarts: runs of each attack, from other random starts.
         steps: of each run.
-        batch: images that are attacked at a time.
+        batch: images that are attacked at a time, on all devices: `jaxdist.data.shard_batch`.
 
     Returns:
         For each part what is left.
@@ -154,6 +155,6 @@ def _over(
     for at in range(0, len(places), batch):
         chosen = places[at : at + batch]
         filled = np.resize(chosen, batch)
-        found = right(x[filled], labels[filled], jax.random.fold_in(key, at))
+        found = right(*shard_batch((x[filled], labels[filled])), jax.random.fold_in(key, at))
         alive[chosen] = np.asarray(found)[: len(chosen)]
     return alive

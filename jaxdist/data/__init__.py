@@ -19,6 +19,7 @@ from jaxdist.data.bundled import (
 )
 from jaxdist.data.clips import clip_folder, clips
 from jaxdist.data.columns import WithColumns, read_column
+from jaxdist.data.devices import shard_batch
 from jaxdist.data.faces import faces
 from jaxdist.data.files import idx, npz, text
 from jaxdist.data.folder import FolderSource, image_folder
@@ -118,6 +119,7 @@ __all__ = [
     "ranking_lists",
     "read_column",
     "scenes",
+    "shard_batch",
     "shards",
     "text",
     "tfds",
