@@ -11,20 +11,13 @@ import numpy as np
 from jax.custom_batching import custom_vmap
 from jax.sharding import AxisType, Mesh, NamedSharding, PartitionSpec
 
+from jaxdist import overlapping
 from jaxdist.axes import Axis
 from jaxdist.checks import check_integer
 from jaxdist.specs import Specs, spec_of, split_by
 
 Tree = Any
 P = PartitionSpec
-
-ASYNCHRONOUS = {
-    "xla_enable_async_all_reduce": True,
-    "xla_tpu_enable_async_collective_fusion_fuse_all_reduce": True,
-    "xla_jf_crs_combiner_threshold_in_bytes": 2**20,
-}
-"""Options of the TPU compiler with which sums over workers run inside matrix products that do not
-need them, large arrays each by itself; without them nothing else runs meanwhile."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -126,8 +119,8 @@ class Workers:
 
     @property
     def asynchronous(self) -> dict[str, Any] | None:
-        """Compiler options for programs that use what is summed later: on TPUs, None elsewhere."""
-        return ASYNCHRONOUS if self.mesh.devices.flat[0].platform == "tpu" else None
+        """Compiler options for programs that use what is summed later; None on a CPU."""
+        return overlapping.OPTIONS.get(self.mesh.devices.flat[0].platform)
 
     @property
     def sharding(self) -> NamedSharding:

@@ -27,6 +27,7 @@ from rich.table import Table
 
 from experiments.bench import common
 from jaxdist import Workers, rules
+from jaxdist.overlapping import overlapped
 from jaxdist.preflight import Sending, sendings, target
 from jaxdist.preflight.hlo import matrix_products
 from jaxdist.steps import at_step
@@ -94,7 +95,7 @@ class Machine:
     def __init__(self, name: str):
         self.name = name
         slices, _, inside = name.partition("/")
-        devices = target(slices).devices
+        self.devices = devices = target(slices).devices
         inner, workers = ({"fsdp": int(inside)}, len(devices) // int(inside)) if inside else ({}, 0)
         self.workers = Workers.create(workers or len(devices), devices=devices, inner=inner)
         self.homes = [home(device) for device in self.workers.mesh.devices.flat]
@@ -174,8 +175,8 @@ class Machine:
                 params, t = optax.apply_updates(params, updates), t + 1
             return t, (params, state)
 
-        options = self.workers.asynchronous if len(at) > 1 else None
-        step = self.workers.spmd(one, donate_argnums=(1, 2), compiler_options=options)
+        steps, options = (overlapped(one), self.workers.asynchronous) if at[1:] else (one, None)
+        step = self.workers.spmd(steps, donate_argnums=(1, 2), compiler_options=options)
         shared = jax.ShapeDtypeStruct((), jnp.int32)
         lowered = step.lower(shared, self.params, state, self.batch)
         return lowered.compile()

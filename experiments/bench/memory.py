@@ -14,10 +14,9 @@ import optax
 
 from experiments import cli
 from experiments.bench import common
-from experiments.bench.machines import RULES
+from experiments.bench.machines import MACHINES, RULES, Machine
 from jaxdist import rules
-from jaxdist.config import build
-from jaxdist.preflight import target
+from jaxdist.config import Mesh, build
 from jaxdist.preflight.programs import compile_step
 from jaxdist.training import Run
 
@@ -27,16 +26,18 @@ MODEL = "model=transformer(width=512, depth=10, heads=8, scan=True)"
 def main() -> None:
     """Prints a line for each machine and rule."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--on", nargs="+", default=["v5e:4x4", "h100:1x8"], help="machines")
+    parser.add_argument("--on", nargs="+", default=MACHINES, help="machines, as v5e:4x4*2/4")
     parser.add_argument("--rules", nargs="+", choices=RULES, default=[*RULES], metavar="RULE")
     args = parser.parse_args()
     jax.config.update("jax_platforms", "cpu")  # the machines are not there
     with cli.clean_errors(traceback=False):
         config, found = cli.load("transformer", [MODEL], "local_sgd"), {}
         optimizer = config.optimizer(config.learning_rate)
-        for machine in [target(name) for name in args.on]:
-            placed = dataclasses.replace(config, workers=len(machine.devices), batch_size=8)
-            run = build(placed, machine.devices)
+        for machine in [Machine(name) for name in args.on]:
+            workers, chips = machine.workers.num, machine.devices
+            mesh = Mesh(fsdp=len(chips) // workers)
+            placed = dataclasses.replace(config, workers=workers, mesh=mesh, batch_size=8)
+            run = build(placed, chips)
             alone = temporaries(run, optax.with_extra_args_support(optimizer))
             print(f"{machine.name}, without a rule: {alone:.2f} models", flush=True)
             for name in args.rules:

@@ -17,6 +17,7 @@ from jax import lax
 from jaxdist import checks, collectives
 from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
+from jaxdist.overlapping import LAUNCH, SYNC
 from jaxdist.rules import leaves
 from jaxdist.steps import when
 from jaxdist.traffic import Due
@@ -181,6 +182,7 @@ def rule(
         for sync in syncs:
             if (does.launch if isinstance(sync, Launch) else does.sync) and not empty:
                 due, act = sync
+                act = jax.named_scope(LAUNCH if isinstance(sync, Launch) else SYNC)(act)
                 updates, state = when(
                     due, step, acting(act), lambda *unchanged: unchanged, updates, state
                 )

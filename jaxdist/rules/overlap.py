@@ -97,5 +97,5 @@ def overlap_local_sgd(
         )
         return x, state._replace(anchor=mean, memory=memory)
 
-    due = base.every(period)
-    return base.rule(init, (due, arrive), base.Launch(due, launch))
+    arrives = lambda t: (t + 1) % period == 0  # of its own, by which `Traffic.delayed` tells it
+    return base.rule(init, (arrives, arrive), base.Launch(base.every(period), launch))

@@ -101,6 +101,9 @@ def random_pairs(num: int, *, seed: int = 0, weights: str = "metropolis") -> tup
     num - 1 graphs in random order, each a single round; with an odd `num` there are num of them and
     in each another worker rests. The default weights are 1/2: a pair takes its mean.
 
+    Where `num` is a power of two, graph r pairs i with i xor r: so all pairs go between TPU slices,
+    or all slices have the same. Slices run one program, and each would send for the others' too.
+
     Args:
         num: the number of workers.
         seed: of the order.
@@ -108,10 +111,12 @@ def random_pairs(num: int, *, seed: int = 0, weights: str = "metropolis") -> tup
 
     Example:
         >>> [sorted(t.graph.edges) for t in random_pairs(4)]
-        [[(0, 2), (1, 3)], [(0, 3), (1, 2)], [(0, 1), (2, 3)]]
+        [[(0, 3), (1, 2)], [(0, 1), (2, 3)], [(0, 2), (1, 3)]]
     """
     check_integer("seed", seed, 0)
     rounds = circle(num) or [[]]
+    if num > 1 and num & (num - 1) == 0:
+        rounds = [[(i, i ^ r) for i in range(num) if i < i ^ r] for r in range(1, num)]
     topologies = []
     for r in np.random.default_rng(seed).permutation(len(rounds)):
         graph = nx.empty_graph(num)
