@@ -8,6 +8,8 @@ again attacks nothing twice.
 """
 
 import argparse
+import contextlib
+import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -25,11 +27,14 @@ from jaxdist.config import load, read_run
 from jaxdist.config.parts import make_model
 from jaxdist.names import parse
 from jaxdist.training import metrics, record
+from jaxdist.workers import force_host_devices
 
 PROG = "python -m experiments.robustness"
 FILE = "robustness.json"
 PARTS = (0.25, 0.5, 1.0, 1.5)
 """Of epsilon, the distances within which images are changed."""
+DEVICES = 8
+"""Of a CPU, at most: one for each core attacks a part of the images."""
 SHOWN = 4
 """Images whose explanations are drawn."""
 
@@ -69,6 +74,8 @@ def main(argv: Sequence[str] | None = None) -> None:
             raise ValueError("out=None: allowed with several workdirs is where the table goes")
         if args.explainers:
             parse(explain.EXPLAINERS, ", ".join(args.explainers), "explainer")
+        with contextlib.suppress(ValueError):  # a study that calls this has its devices already
+            force_host_devices(min(os.cpu_count() or 1, DEVICES))
         cli.check_devices()
         runs = dict.fromkeys(run for root in args.workdir for run in runs_in(root))
         write(args.out or args.workdir[0], {run: measure(run, args) for run in runs}, args)

@@ -243,7 +243,7 @@ def main() -> None:
             )
         console.print(table)
     common.finish("machines", **{k: dataclasses.asdict(v) for k, v in results.items()})
-    too_much = lambda found: found.local or (found.over > NUMBERS and not found.between)
+    too_much = lambda found: found.local or found.over > NUMBERS
     raise SystemExit(any(map(too_much, results.values())))
 
 

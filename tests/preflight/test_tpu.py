@@ -78,6 +78,19 @@ def test_steps_run_while_a_late_average_is_on_its_way():
     assert size(c for c in sent if c["products_meanwhile"]) > 0.9 * size(sent) > 0
 
 
+@cuda
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", ["cocod", "overlap_local_sgd"])
+def test_on_gpus_all_later_steps_of_a_round_run_meanwhile(rule):
+    (report,) = found(
+        *("--config", "transformer", "--rule", rule, "--rule.period", "4"),
+        *("--round_steps", "4", "--on", "h100:1x8"),
+    )
+    program = report["programs"]["round"]
+    (sent,) = program["collectives"]
+    assert sent["products_meanwhile"] == program["matrix_products"] * 3 // 4 > 0
+
+
 @tpu
 def test_a_shape_that_is_not_made_is_refused():
     done = subprocess.run(

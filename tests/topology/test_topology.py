@@ -153,7 +153,14 @@ def test_one_peer_exponential_gives_the_exact_mean(num):
         np.testing.assert_array_equal(product, np.full((num, num), 1 / num))
 
 
-@pytest.mark.parametrize("num", [2, 5, 8])
+@pytest.mark.parametrize("size", [2, 4, 8])
+def test_all_slices_have_the_same_random_pairs_within_them(size):
+    for made in make("random_pairs", 16):
+        within = [made.matrix[at : at + size, at : at + size] for at in range(0, 16, size)]
+        np.testing.assert_array_equal(within, [within[0]] * len(within))
+
+
+@pytest.mark.parametrize("num", [2, 5, 6, 8])
 def test_random_pairs_are_a_one_factorisation(num):
     sequence = make("random_pairs(seed=1)", num)
     assert len(sequence) == num - (num % 2 == 0)

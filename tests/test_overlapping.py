@@ -1,0 +1,71 @@
+"""Barriers round the steps that a late average spans: where they stand, and that numbers stay."""
+
+import re
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+
+from jaxdist import Workers, rules
+from jaxdist.overlapping import overlapped
+from jaxdist.steps import at_step
+from jaxdist.traffic import Traffic
+
+LATE = {  # all launch at step 2, and use it at step 4 or 5
+    "lasgd": {"period": 3, "delay": 2},
+    "dasgd": {"period": 3, "delay": 2},
+    "streaming_diloco": {"period": 6, "fragments": 2, "delay": 2},
+    "cocod": {"period": 3},
+    "overlap_local_sgd": {"period": 3},
+}
+RNG = np.random.default_rng(0)
+PARAMS = {name: RNG.normal(size=(4, 6, 6)).astype(np.float32) for name in "ab"}
+BATCHES = [*RNG.normal(size=(5, 4, 6, 6)).astype(np.float32)]
+LETTERS = {"dot_general": ".", "optimization_barrier": "|", "all_reduce": "s"}
+
+
+def programs(rule, devices=4, **more):
+    """Steps 2 to 6, each with one matrix product, lowered as they are and overlapped; arguments."""
+    workers = Workers.create(4, devices=jax.devices()[:devices])
+    tx = rules.compose(optax.sgd(0.1), rule, workers.axis, **LATE[rule], **more)
+
+    def steps(t, params, state, batches):
+        for i, x in enumerate(batches):
+            grads = {"a": x @ params["b"], "b": x * params["a"]}
+            with at_step(2 + i):
+                updates, state = tx.update(grads, state, params, step=t + i)
+            params = optax.apply_updates(params, updates)
+        return t + len(batches), (params, state)
+
+    given = jnp.int32(2), *workers.put((PARAMS, jax.vmap(tx.init)(PARAMS), BATCHES))
+    return *(workers.spmd(f).lower(*given) for f in (steps, overlapped(steps))), given
+
+
+def order(lowered):
+    found = re.findall(rf"stablehlo\.({'|'.join(LETTERS)})", lowered.as_text())
+    return re.sub("s+", "s", "".join(LETTERS[name] for name in found))
+
+
+@pytest.mark.parametrize("devices", [4, 2])
+@pytest.mark.parametrize("rule", LATE)
+def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
+    """The second launch is used in a later program: it spans the rest of this one."""
+    plain, spanning, given = programs(rule, devices)
+    assert order(plain) == ".s...s."
+    assert order(spanning) == (".|s..|.|s.|" if "delay" in LATE[rule] else ".|s...||s.|")
+    jax.tree.map(np.testing.assert_array_equal, spanning.compile()(*given), plain.compile()(*given))
+
+
+@pytest.mark.parametrize("compress", ["int8", "power_sgd(rank=1)"])
+def test_a_second_collective_is_not_put_off(compress):
+    plain, spanning, _ = programs("streaming_diloco", compress=compress)
+    assert order(spanning) == order(plain)
+
+
+@pytest.mark.parametrize("rule", LATE)
+def test_late_rules_are_known_as_such(rule):
+    """Else their rounds end with the launch, and nothing is computed meanwhile."""
+    tx = rules.compose(optax.sgd(0.1), rule, "worker", **LATE[rule])
+    assert Traffic.of(tx, {name: x[0] for name, x in PARAMS.items()}, 4).delayed
