@@ -2,10 +2,12 @@
 
 import contextlib
 import contextvars
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 import numpy as np
 from jax import lax
 
@@ -36,17 +38,32 @@ def when(
     if due is None:
         with traffic.only_when():
             return then(*operands)
+    return one_of([(due, then)], step, otherwise, *operands)
+
+
+def one_of(
+    cases: Sequence[tuple[Any, Callable]],
+    step: jax.Array,
+    otherwise: Callable,
+    *operands: Tree,
+) -> Tree:
+    """`when` for pairs `(due, then)` of which at most one is due at a step.
+
+    They are branches of one conditional: between several, XLA would keep copies of the operands.
+    """
     known = _STEP.get() if isinstance(step, jax.core.Tracer) else int(step)
     if known is not None:
         with jax.ensure_compile_time_eval():
-            now = bool(due(np.int64(known)))
-        return (then if now else otherwise)(*operands)
+            now = next((then for due, then in cases if due(np.int64(known))), otherwise)
+        return now(*operands)
 
-    def branch(*args):
+    def branch(due, then, *args):
         with traffic.only_when(due):
             return vary(then(*args), operands)
 
-    return lax.cond(due(step), branch, lambda *args: vary(otherwise(*args), operands), *operands)
+    idle = lambda *args: vary(otherwise(*args), operands)
+    number = sum(jnp.int32(i) * due(step) for i, (due, _) in enumerate(cases, 1))
+    return lax.switch(number, [idle, *(partial(branch, *case) for case in cases)], *operands)
 
 
 @contextlib.contextmanager

@@ -13,6 +13,7 @@ import jax
 import optax
 
 from experiments import cli
+from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.machines import MACHINES, RULES, Machine
 from jaxdist import rules
@@ -20,7 +21,7 @@ from jaxdist.config import Mesh, build
 from jaxdist.preflight.programs import compile_step
 from jaxdist.training import Run
 
-MODEL = "model=transformer(width=512, depth=10, heads=8, scan=True)"
+MODEL = "model=transformer(width=512, depth={}, heads=8, scan=True)"
 
 
 def main() -> None:
@@ -28,10 +29,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--on", nargs="+", default=MACHINES, help="machines, as v5e:4x4*2/4")
     parser.add_argument("--rules", nargs="+", choices=RULES, default=[*RULES], metavar="RULE")
+    parser.add_argument("--depth", type=POSITIVE, default=10, help="layers, 3.2 million each")
     args = parser.parse_args()
     jax.config.update("jax_platforms", "cpu")  # the machines are not there
     with cli.clean_errors(traceback=False):
-        config, found = cli.load("transformer", [MODEL], "local_sgd"), {}
+        config, found = cli.load("transformer", [MODEL.format(args.depth)], "local_sgd"), {}
         optimizer = config.optimizer(config.learning_rate)
         for machine in [Machine(name) for name in args.on]:
             workers, chips = machine.workers.num, machine.devices

@@ -232,6 +232,7 @@ class Sign(Compressor):
 
         def put(message, leaves, axes):
             positive = base.unflatten(_unpacked(message["bits"]), leaves)
+            positive = jax.lax.optimization_barrier(positive)  # else XLA reshapes floats, not these
             scales = cut(message["scales"], [1] * len(leaves))
             pairs = zip(positive, scales, strict=True)
             return [jnp.where(x, scale[0], -scale[0]) for x, scale in pairs]

@@ -195,7 +195,7 @@ def al_dsgd(
             *turns.in_turn(axis, period, rounds, which, gossip, ~leading),
         ]
 
-    return base.rule_of_size(axis, init, syncs)
+    return base.rule_of_size(axis, init, syncs, exclusive=True)
 
 
 def _degrees(rounds, is_run, step):

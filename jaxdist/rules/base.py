@@ -19,7 +19,7 @@ from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
 from jaxdist.overlapping import LAUNCH, SYNC
 from jaxdist.rules import leaves
-from jaxdist.steps import when
+from jaxdist.steps import one_of, when
 from jaxdist.traffic import Due
 from jaxdist.trees import Count as Count
 from jaxdist.trees import all_hold, wide
@@ -123,6 +123,7 @@ def rule(
     init: Callable[[Params], State],
     *syncs: tuple[Due | None, Act] | Launch,
     local: Act | None = None,
+    exclusive: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
     """Makes an optax transformation of a rule's parts.
 
@@ -141,6 +142,7 @@ def rule(
         *syncs: pairs of a vectorised function of the step (None: every step) and what to do then;
             `Launch`es among them.
         local: what to do at every step; it must not communicate.
+        exclusive: whether at most one sync is due at any step, so that they share a conditional.
     """
 
     def update(
@@ -179,13 +181,16 @@ def rule(
         empty = not jax.tree.leaves(params)
         if local is not None and does.local and not empty:
             updates, state = acting(local)(updates, state)
+        same, cases = lambda *unchanged: unchanged, []
         for sync in syncs:
-            if (does.launch if isinstance(sync, Launch) else does.sync) and not empty:
-                due, act = sync
-                act = jax.named_scope(LAUNCH if isinstance(sync, Launch) else SYNC)(act)
-                updates, state = when(
-                    due, step, acting(act), lambda *unchanged: unchanged, updates, state
-                )
+            wanted, scope = (does.launch, LAUNCH) if isinstance(sync, Launch) else (does.sync, SYNC)
+            if wanted and not empty:
+                cases.append((sync[0], acting(jax.named_scope(scope)(sync[1]))))
+        if exclusive and len(cases) > 1:
+            updates, state = one_of(cases, step, same, updates, state)
+        else:
+            for due, act in cases:
+                updates, state = when(due, step, act, same, updates, state)
         state = state._replace(count=state.count + does.local)
         return leaves.with_floats(given, updates), leaves.like(state, before)
 
@@ -211,13 +216,14 @@ def rule_of_size(
     init: Callable[[Params], State],
     syncs: Callable[[int], Sequence[tuple[Due | None, Act] | Launch]],
     local: Act | None = None,
+    exclusive: bool = False,
 ) -> optax.GradientTransformationExtraArgs:
     """`rule` for syncs that depend on the number of workers: `syncs(W)` gives its pairs.
 
     They may depend on `collectives.on_one_device` too.
     """
-    made = functools.cache(lambda num, on_one_device: rule(init, *syncs(num), local=local))
-    alone = rule(init, local=local)
+    of = functools.partial(rule, init, local=local, exclusive=exclusive)
+    made, alone = functools.cache(lambda num, on_one_device: of(*syncs(num))), of()
 
     def update(updates, state, params=None, *, only=PARTS, **extra):
         does = parts(only)

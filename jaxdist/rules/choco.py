@@ -116,14 +116,16 @@ def choco(
             memory = choose(well, memory, state.memory)
 
             def visit(total, arrived, sender, weight):
+                total, arrived = lax.optimization_barrier((total, arrived))  # one decoded at a time
                 q = decode(arrived)
                 weight = jnp.where((sender >= 0) & base.healthy(q), weight, 0)
                 return mixing.add(total, q, weight)
 
             here = jnp.where(well, jnp.asarray(rounds.kept)[collectives.index(axis)], 0)
             start = mixing.add(state.mixed, own, here)
-            mixed = mixing.fold(visit, start, message, rounds, axis, extra.step)
             known = mixing.add(state.known, own, well.astype(jnp.float32))
+            start, known = lax.optimization_barrier((start, known))
+            mixed = mixing.fold(visit, start, message, rounds, axis, extra.step)
             pull = lambda m, k: consensus_step * (m - k)
             x = mixing.plus(x, jax.tree.map(pull, mixed, known))
             state = state._replace(known=known, mixed=mixed, memory=memory)

@@ -78,7 +78,7 @@ def dpsgd(
         graphs = mixing.undirected("dpsgd", "topology", topology, num)
         return _in_turn(graphs, axis, order, period, wire)
 
-    return base.rule_of_size(axis, mixing.init, syncs)
+    return base.rule_of_size(axis, mixing.init, syncs, exclusive=True)
 
 
 def one_peer_exponential(
@@ -119,7 +119,7 @@ def one_peer_exponential(
         graphs = graphs_of.make("one_peer_exponential", num)
         return _in_turn(graphs, axis, order, period, wire)
 
-    return base.rule_of_size(axis, mixing.init, syncs)
+    return base.rule_of_size(axis, mixing.init, syncs, exclusive=True)
 
 
 def ad_psgd(
@@ -164,7 +164,7 @@ def ad_psgd(
         rounds = [mixing.rounds_of(graph, gap) for graph in graphs]
         return turns.in_turn(axis, period, rounds, which, _acts(axis, "cta", wire))
 
-    return base.rule_of_size(axis, mixing.init, syncs)
+    return base.rule_of_size(axis, mixing.init, syncs, exclusive=True)
 
 
 def gossip_pga(

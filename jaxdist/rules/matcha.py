@@ -73,7 +73,7 @@ def matcha(
         rounds = [activated(graph, budget) for graph in graphs]
         return turns.in_turn(axis, period, rounds, turns.cycle(len(graphs)), act_on)
 
-    return base.rule_of_size(axis, mixing.init, syncs)
+    return base.rule_of_size(axis, mixing.init, syncs, exclusive=True)
 
 
 def activated(graph: Topology, budget: float) -> mixing.Rounds:

@@ -152,8 +152,7 @@ def fold(
 ) -> Tree:
     """Sends `message` to all neighbours and folds what arrives, one round after the other.
 
-    carry <- visit(carry, arrived, sender, weight) for each round: one collective-permute each, and
-    never more than one neighbour's message in memory.
+    carry <- visit(carry, arrived, sender, weight) for each round: one collective-permute each.
 
     Args:
         visit: is also called where nobody sends: then `arrived` is 0, `sender` -1, `weight` 0.

@@ -1,5 +1,6 @@
 """NoLoCo: outer steps in random pairs, with no collective at all."""
 
+import functools
 from typing import Any, NamedTuple
 
 import jax
@@ -11,7 +12,7 @@ from jaxdist import checks, exchange
 from jaxdist import topology as graphs_of
 from jaxdist.collectives import Axis
 from jaxdist.compression import Compressor
-from jaxdist.rules import base, mixing, turns
+from jaxdist.rules import base, turns
 from jaxdist.trees import choose, wide
 
 
@@ -87,38 +88,26 @@ def noloco(
         zeros = jax.tree.map(jnp.zeros_like, wide(params))
         return NolocoState(base.counter(), wide(params), zeros, {"partner": jnp.int32(-1)})
 
-    def act_on(rounds, is_run):
-        def act(x, state, extra):
-            apart = jax.tree.map(jnp.subtract, wide(x), state.slow)
-            z = jax.tree.map(lambda phi, d: coupling * phi + outer_lr * d, state.slow, apart)
-            message, own = wire.send(z, extra.step)
-
-            def visit(carry, arrived, sender, weight):
-                del weight
-                theirs = wire.read(arrived, own, extra.step)
-                met = (sender >= 0) & base.healthy(theirs)
-                return choose(met, (theirs, sender), carry)
-
-            start = own, jnp.int32(-1)
-            theirs, partner = mixing.fold(visit, start, message, rounds, axis, extra.step, is_run)
-            outer = lambda m, d, own, theirs: momentum * m + outer_lr * d + (theirs - own) / 2
-            m = jax.tree.map(outer, state.momentum, apart, own, theirs)
-            phi = jax.tree.map(jnp.add, state.slow, m)
-            m, phi = choose(base.healthy((m, phi)), (m, phi), (state.momentum, state.slow))
-            x = jax.tree.map(lambda x, p: p.astype(x.dtype), x, phi)
-            return x, state._replace(slow=phi, momentum=m, metrics={"partner": partner})
-
-        return act
+    def sync(meet, x, state, extra):
+        apart = jax.tree.map(jnp.subtract, wide(x), state.slow)
+        z = jax.tree.map(lambda phi, d: coupling * phi + outer_lr * d, state.slow, apart)
+        message, own = wire.send(z, extra.step)
+        arrived, sender = meet(message, extra.step)
+        theirs = wire.read(arrived, own, extra.step)
+        met = (sender >= 0) & base.healthy(theirs)
+        theirs, partner = choose(met, (theirs, sender), (own, jnp.int32(-1)))
+        outer = lambda m, d, own, theirs: momentum * m + outer_lr * d + (theirs - own) / 2
+        m = jax.tree.map(outer, state.momentum, apart, own, theirs)
+        phi = jax.tree.map(jnp.add, state.slow, m)
+        m, phi = choose(base.healthy((m, phi)), (m, phi), (state.momentum, state.slow))
+        x = jax.tree.map(lambda x, p: p.astype(x.dtype), x, phi)
+        return x, state._replace(slow=phi, momentum=m, metrics={"partner": partner})
 
     def syncs(num):
         graphs = graphs_of.make(f"random_pairs(seed={seed})", num)
-        # All matchings are rounds of one sync, which runs one of them: with a sync for each,
-        # XLA would keep further copies of the state.
-        sources = np.reshape([graph.rounds for graph in graphs], (-1, num)).astype(np.int32)
-        chances = np.full(len(sources), 1 / len(graphs), np.float32)
-        rounds = mixing.Rounds(sources, np.zeros(sources.shape, np.float32), None, None, chances)
+        sources = np.array([graph.rounds[0] if num > 1 else [-1] for graph in graphs], np.int32)
         which = turns.drawn(seed, len(graphs))
-        is_run = lambda t, number, chance: which((t + 1) // period - 1) == number
-        return [(base.every(period), act_on(rounds, is_run))]
+        meet = functools.partial(turns.from_partner, axis, period, sources, which)
+        return [(base.every(period), functools.partial(sync, meet))]
 
     return base.rule_of_size(axis, init, syncs)

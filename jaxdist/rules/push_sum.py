@@ -126,7 +126,7 @@ def sgp(
         both = [(each, _back(each)) for each in rounds]
         return turns.in_turn(axis, period, both, turns.cycle(len(graphs)), act_on)
 
-    return base.rule_of_size(axis, init, syncs, local)
+    return base.rule_of_size(axis, init, syncs, local, exclusive=True)
 
 
 def _kept(back, axis, healthy, step):

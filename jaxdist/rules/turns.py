@@ -1,5 +1,6 @@
 """Graphs that take turns: which one is in force at a mixing, and the syncs of a rule on them."""
 
+import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -10,6 +11,7 @@ import numpy as np
 from jaxdist import collectives
 from jaxdist.collectives import Axis
 from jaxdist.rules import base, mixing
+from jaxdist.steps import one_of
 from jaxdist.traffic import Due
 
 Tree = Any
@@ -73,7 +75,7 @@ def in_turn(
 
         def act(x, state, extra):
             now = which((extra.step + 1) // period - 1)
-            return act_on(_one_of(turns, now))(x, state, extra)
+            return act_on(_chosen(turns, now))(x, state, extra)
 
         return [(_both(base.every(period), among), act)]
     syncs = []
@@ -85,13 +87,39 @@ def in_turn(
     return syncs
 
 
+def from_partner(
+    axis: Axis, period: int, sources: np.ndarray, which: Which, message: Tree, step: jax.Array
+) -> tuple[Tree, jax.Array]:
+    """What this worker's partner sends at a mixing, and who that is; zeros and -1 without one.
+
+    Only the permutation is a branch. For rules with a state, of which XLA would keep copies for
+    each of the branches of `in_turn`.
+
+    Args:
+        axis: the workers' axis.
+        period: steps from one mixing to the next.
+        sources: for each graph whom each worker receives from, int32 `[graphs, W]`.
+        which: the graph in force.
+        message: this worker's.
+        step: the shared step, that of a mixing.
+    """
+    sender = jnp.asarray(sources)[which((step + 1) // period - 1), collectives.index(axis)]
+    if collectives.on_one_device(axis):
+        return collectives.received(message, axis, sender), sender
+    sends = [functools.partial(collectives.permute, axis=axis, source=each) for each in sources]
+    if len(sends) == 1:
+        return sends[0](message), sender
+    cases = [*zip(dues(period, which, len(sends)), sends, strict=True)]
+    return one_of(cases, step, lambda x: jax.tree.map(jnp.zeros_like, x), message), sender
+
+
 def _both(due: Due | None, among: Due | None) -> Due | None:
     if due is None or among is None:
         return due or among
     return lambda t: due(t) & among(t)
 
 
-def _one_of(turns: Sequence[Tree], number: jax.Array) -> Tree:
+def _chosen(turns: Sequence[Tree], number: jax.Array) -> Tree:
     """One of several turns, by a traced number: with as many rounds as the longest has."""
 
     def one(*turns):
