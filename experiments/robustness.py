@@ -113,7 +113,9 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
             draw_maps(view, x[:SHOWN], found, args.explainers, folder / "explanations.png")
         if name in result["accuracies"]:
             continue
-        curve = robust_curve(view.scores, x, y, ball=ball, key=key, parts=PARTS, steps=args.steps)
+        curve = robust_curve(
+            view.scores, x, y, ball=ball, key=key, parts=PARTS, steps=args.steps, all_devices=True
+        )
         full = curve[PARTS.index(1)]
         result["accuracies"][name] = {
             "clean": full.clean,

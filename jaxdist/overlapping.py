@@ -12,7 +12,15 @@ from typing import Any
 
 import jax
 from jax import lax
-from jax.extend.core import ClosedJaxpr, Jaxpr, JaxprEqn, Primitive, Var, jaxpr_as_fun
+from jax.extend.core import (
+    ClosedJaxpr,
+    Jaxpr,
+    JaxprEqn,
+    Primitive,
+    Var,
+    jaxpr_as_fun,
+    jaxprs_in_params,
+)
 from jax.interpreters import batching, mlir
 
 LAUNCH, SYNC = "launch_of_rule", "sync_of_rule"
@@ -96,7 +104,7 @@ def _spanning(jaxpr: Jaxpr, begin: int, end: int) -> Jaxpr:
         if waits(eqn) and _within(SYNC, eqn):
             finish += jaxpr.eqns[at:]
             break
-        if waits(eqn) and eqn.effects:  # a further collective, whose effect is its axis
+        if waits(eqn) and _may_send(eqn):
             return jaxpr
         if waits(eqn):
             finish.append(eqn)
@@ -108,7 +116,7 @@ def _spanning(jaxpr: Jaxpr, begin: int, end: int) -> Jaxpr:
             awaited.update(eqn.outvars)
         else:
             before.append(eqn)
-    if not sums or any(eqn.effects for eqn in before[begin:]):
+    if not sums or any(map(_may_send, before[begin:])):
         return jaxpr
     until = [*before, *sums, *meanwhile]
     jaxpr = jaxpr.replace(eqns=[*until, *finish])
@@ -127,6 +135,12 @@ def _barrier(jaxpr: Jaxpr, at: int, among: Iterable[Any]) -> Jaxpr:
     later = [eqn.replace(invars=renamed(eqn.invars)) for eqn in later]
     eqns = [*jaxpr.eqns[:at], barrier.replace(invars=held), *later]
     return jaxpr.replace(eqns=eqns, outvars=renamed(jaxpr.outvars))
+
+
+def _may_send(eqn: JaxprEqn) -> bool:
+    """A collective has an effect, its axis; a `shard_map` round it does not show that."""
+    inside = (each for jaxpr in jaxprs_in_params(eqn.params) for each in jaxpr.eqns)
+    return bool(eqn.effects) or any(map(_may_send, inside))
 
 
 def _within(scope: str, eqn: JaxprEqn) -> bool:

@@ -62,7 +62,7 @@ def one_of(
             return vary(then(*args), operands)
 
     idle = lambda *args: vary(otherwise(*args), operands)
-    number = sum(jnp.int32(i) * due(step) for i, (due, _) in enumerate(cases, 1))
+    number = sum(jnp.int32(i) * jnp.bool_(due(step)) for i, (due, _) in enumerate(cases, 1))
     return lax.switch(number, [idle, *(partial(branch, *case) for case in cases)], *operands)
 
 

@@ -28,7 +28,8 @@ LETTERS = {"dot_general": ".", "optimization_barrier": "|", "all_reduce": "s"}
 
 def programs(rule, devices=4, **more):
     """Steps 2 to 6, each with one matrix product, lowered as they are and overlapped; arguments."""
-    workers = Workers.create(4, devices=jax.devices()[:devices])
+    inner = {"fsdp": 2} if devices == 8 else None
+    workers = Workers.create(4, devices=jax.devices()[:devices], inner=inner)
     tx = rules.compose(optax.sgd(0.1), rule, workers.axis, **LATE[rule], **more)
 
     def steps(t, params, state, batches):
@@ -48,7 +49,7 @@ def order(lowered):
     return re.sub("s+", "s", "".join(LETTERS[name] for name in found))
 
 
-@pytest.mark.parametrize("devices", [4, 2])
+@pytest.mark.parametrize("devices", [8, 4, 2])
 @pytest.mark.parametrize("rule", LATE)
 def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
     """The second launch is used in a later program: it spans the rest of this one."""
@@ -59,8 +60,9 @@ def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
 
 
 @pytest.mark.parametrize("compress", ["int8", "power_sgd(rank=1)"])
-def test_a_second_collective_is_not_put_off(compress):
-    plain, spanning, _ = programs("streaming_diloco", compress=compress)
+@pytest.mark.parametrize("devices", [8, 4])
+def test_a_second_collective_is_not_put_off(compress, devices):
+    plain, spanning, _ = programs("streaming_diloco", devices, compress=compress)
     assert order(spanning) == order(plain)
 
 

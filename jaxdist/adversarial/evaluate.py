@@ -48,7 +48,7 @@ def robust_accuracy(
         labels: as there.
         ball: what is allowed round each image.
         key: a PRNG key.
-        **options: `attacks`, `restarts`, `steps` and `batch`, as there.
+        **options: `attacks`, `restarts`, `steps`, `batch` and `all_devices`, as there.
 
     Raises:
         ValueError: as there.
@@ -75,6 +75,7 @@ def robust_curve(
     restarts: int = 1,
     steps: int = 50,
     batch: int = 256,
+    all_devices: bool = False,
 ) -> list[Robust]:
     """`robust_accuracy` within several parts of a ball's radius, with one program for all.
 
@@ -90,7 +91,9 @@ def robust_curve(
         attacks: of "apgd_ce", "apgd_margin" and "apgd_dlr", with another loss each.
         restarts: runs of each attack, from other random starts.
         steps: of each run.
-        batch: images that are attacked at a time, on all devices: `jaxdist.data.shard_batch`.
+        batch: images that are attacked at a time.
+        all_devices: whether these are dealt to this process's devices (`jaxdist.data.shard_batch`);
+            not for a key or scores that are bound to devices of their own.
 
     Returns:
         For each part what is left.
@@ -121,7 +124,8 @@ def robust_curve(
             found = apgd(scores, x, labels, ball=inside, key=key, steps=steps, loss=loss)
             return scores(found).argmax(-1) == labels
 
-        return jax.jit(right)
+        program, place = jax.jit(right), shard_batch if all_devices else tuple
+        return lambda x, labels, key, radius: program(*place((x, labels)), key, radius)
 
     plain = jax.jit(lambda x, labels, key: scores(x).argmax(-1) == labels)
     right = _over(plain, x, labels, np.ones(len(x), bool), key, batch)
@@ -155,6 +159,6 @@ def _over(
     for at in range(0, len(places), batch):
         chosen = places[at : at + batch]
         filled = np.resize(chosen, batch)
-        found = right(*shard_batch((x[filled], labels[filled])), jax.random.fold_in(key, at))
+        found = right(x[filled], labels[filled], jax.random.fold_in(key, at))
         alive[chosen] = np.asarray(found)[: len(chosen)]
     return alive

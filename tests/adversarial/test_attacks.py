@@ -93,6 +93,8 @@ def test_robust_accuracy_of_a_linear_model():
     assert 0 < found.robust < 0.9
     assert found.robust == pytest.approx(wanted)
     assert [*found.attacks] == ["apgd_ce", "apgd_margin"]
+    given = {"ball": Ball(0.1), "key": KEY, "steps": 9, "batch": 16, "all_devices": True}
+    assert robust_accuracy(lambda x: x @ W.T, x, y, **given) == found
 
 
 @pytest.mark.parametrize("attack", [pgd, apgd, robust_accuracy])
