@@ -58,6 +58,7 @@ nav:
       - stacked: reference/stacked.md
       - collectives: reference/collectives.md
       - traffic: reference/traffic.md
+      - overlapping: reference/overlapping.md
       - clock: reference/clock.md
       - optimizers: reference/optimizers.md
       - pruning: reference/pruning.md
