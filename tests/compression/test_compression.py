@@ -9,7 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
@@ -228,6 +228,7 @@ def test_top_k_is_an_orthogonal_contraction(v):
 @settings(max_examples=60, deadline=None)
 @given(VECTORS)
 def test_sign_has_the_signs_and_the_mean_magnitude(v):
+    assume(not 0 < np.abs(v).mean() <= np.finfo("f").tiny)  # XLA makes subnormal numbers 0
     got = np.asarray(round_trip(compression.Sign())(v, 0))
     np.testing.assert_allclose(np.abs(got), np.abs(v).mean(), rtol=1e-5)
     if v.any():
