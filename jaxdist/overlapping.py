@@ -6,11 +6,13 @@ optimization barriers say what is meant. They belong between the operations of `
 and take arrays of other steps, so they are put into the traced program: rules know nothing of them.
 """
 
+import collections
 import itertools
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
+import jax.numpy as jnp
 from jax import lax
 from jax.extend.core import (
     ClosedJaxpr,
@@ -28,39 +30,86 @@ LAUNCH, SYNC = "launch_of_rule", "sync_of_rule"
 
 _STARTS = ("all-reduce-start", *(f"all-reduce-start.{i}" for i in range(1, 64)))
 
-OPTIONS: dict[str, dict[str, Any]] = {
-    # Sums run inside matrix products, large arrays each by itself; else nothing runs meanwhile.
-    "tpu": {
-        "xla_enable_async_all_reduce": True,
-        "xla_tpu_enable_async_collective_fusion_fuse_all_reduce": True,
-        "xla_jf_crs_combiner_threshold_in_bytes": 2**20,
-    },
-    # XLA gives a sum as many products as it expects it to take. Late averages are for links that
-    # are slower than that, and for workers that come late: a profile says that sums take very long.
-    "gpu": {
-        "fdo_profile": " ".join(f'costs {{name: "{s}" cost_us: 1e9}}' for s in _STARTS).encode(),
-        "xla_gpu_pgle_accuracy_checker": "PGLE_STRICTNESS_LEVEL_OFF",  # of all else it says nothing
-        "xla_gpu_enable_latency_hiding_scheduler": True,
-        "xla_gpu_experimental_parallel_collective_overlap_limit": len(_STARTS),
-        "xla_gpu_all_reduce_combine_threshold_bytes": 2**40,
-        "xla_disable_hlo_passes": "all-reduce-contiguous",  # which would copy them into one array
-    },
+# XLA gives a sum as many products as it expects it to take. Late averages are for links that are
+# slower than that, and for workers that come late: each compiler is told that sums take very long.
+_PROFILED = {
+    "fdo_profile": " ".join(f'costs {{name: "{s}" cost_us: 1e9}}' for s in _STARTS).encode(),
+    "xla_gpu_pgle_accuracy_checker": "PGLE_STRICTNESS_LEVEL_OFF",  # of all else it says nothing
+    "xla_gpu_enable_latency_hiding_scheduler": True,
+    "xla_gpu_experimental_parallel_collective_overlap_limit": len(_STARTS),
+    "xla_gpu_all_reduce_combine_threshold_bytes": 2**40,
+    "xla_disable_hlo_passes": "all-reduce-contiguous",  # which would copy them into one array
 }
-"""Of each platform's compiler, for programs that use a sum steps after its launch."""
+_ON_SPARSE_CORES = {
+    "xla_enable_async_all_reduce": True,
+    "xla_tpu_enable_sparse_core_collective_offload_all_reduce": True,
+    "xla_tpu_use_tc_device_shape_on_sc": True,
+    "xla_sc_disable_megacore_partitioning": True,
+    "xla_jf_crs_combiner_threshold_in_bytes": 2**40,
+    "xla_tpu_sparse_core_all_reduce_latency_multiplier": 1e6,
+}
+_QUEUED = {
+    "xla_tpu_sparse_core_all_reduce_offload_min_size_in_bytes": 0,
+    "xla_tpu_enable_sparse_core_offload_queuing_in_lhs": True,
+    "xla_tpu_sparse_core_offload_queuing_overlap_limit": len(_STARTS),
+    "xla_tpu_sparse_core_ici_overlap_limit": len(_STARTS),
+    "xla_max_concurrent_async_all_reduces": len(_STARTS),
+}
+_IN_PRODUCTS = {
+    "xla_enable_async_all_reduce": True,
+    "xla_tpu_enable_async_collective_fusion_fuse_all_reduce": True,
+    "xla_jf_crs_combiner_threshold_in_bytes": 2**20,  # a sum of several arrays is not fused
+}
+_IN_ALL_PRODUCTS = _IN_PRODUCTS | {
+    "xla_lhs_output_fusion_latency_multiplier": 1e-6,
+    "xla_lhs_loop_fusion_latency_multiplier": 1e-6,
+    "xla_lhs_threshold_for_applying_output_fusion_latency_multiplier": 0.0,
+}
+_WITH_SPARSE_CORES = ("TPU v5", "TPU v5p", "TPU v6 lite", "TPU v6e")
 
 
-def overlapped(steps: Callable) -> Callable:
+class Form(NamedTuple):
+    """How a machine sums while it computes.
+
+    Attributes:
+        options: of its compiler.
+        joined: whether the leaves travel as one array.
+    """
+
+    options: dict[str, Any]
+    joined: bool = False
+
+
+def form(device: jax.Device, *, slices: int, split: bool) -> Form:
+    """The form for such devices, on so many slices or hosts; `split` if a worker has several.
+
+    Example:
+        >>> form(jax.devices("cpu")[0], slices=1, split=False)
+        Form(options={}, joined=False)
+    """
+    if device.platform != "tpu":
+        return Form(_PROFILED if device.platform == "gpu" else {})
+    if slices > 1:  # what counts are the messages between them, which need no help
+        return Form(_IN_PRODUCTS)
+    if device.device_kind in _WITH_SPARSE_CORES:  # a worker's own sums must not queue behind it
+        return Form(_ON_SPARSE_CORES if split else _ON_SPARSE_CORES | _QUEUED)
+    # A product carries one collective of one array. Split workers need that for their own.
+    return Form(_IN_PRODUCTS) if split else Form(_IN_ALL_PRODUCTS, joined=True)
+
+
+def overlapped(steps: Callable, joined: bool = False) -> Callable:
     """The same function of several steps, in which each launched average spans the later ones.
 
         terms, later batches = barrier(terms, later batches);  sums = psum(terms)
         ... the steps until the average is used ...
         sums, their results = barrier(sums, their results);  average = sums / weight
 
-    Compile it with `workers.asynchronous`. A compressed average that takes several collectives is
-    left to the compiler.
+    `workers.spmd(steps, overlap=True)` compiles this, in the `form` of its devices. A compressed
+    average that takes several collectives is left to the compiler.
 
     Args:
         steps: a function of one worker's arrays, its steps each under `jaxdist.steps.at_step`.
+        joined: whether the terms of a type are summed as one flat array.
 
     Example:
         >>> import jax.numpy as jnp, jaxdist
@@ -74,7 +123,7 @@ def overlapped(steps: Callable) -> Callable:
         ...             update, state = rule.update(jnp.ones(()), state, x, step=t + i)
         ...         x += update
         ...     return t + 2, x
-        >>> program = workers.spmd(overlapped(two_steps), compiler_options=workers.asynchronous)
+        >>> program = workers.spmd(two_steps, overlap=True)
         >>> program(0, jnp.array([0.0, 2.0]))[1].tolist()
         [3.0, 3.0]
     """
@@ -88,14 +137,14 @@ def overlapped(steps: Callable) -> Callable:
             begin, at = at, at + len([*eqns])
             launches += [(begin, at)] * is_launch
         for begin, end in reversed(launches):  # so that those before it keep their places
-            jaxpr = _spanning(jaxpr, begin, end)
+            jaxpr = _spanning(jaxpr, begin, end, joined)
         results = jaxpr_as_fun(ClosedJaxpr(jaxpr, closed.consts))(*jax.tree.leaves(args))
         return jax.tree.unflatten(jax.tree.structure(shapes), results)
 
     return ordered
 
 
-def _spanning(jaxpr: Jaxpr, begin: int, end: int) -> Jaxpr:
+def _spanning(jaxpr: Jaxpr, begin: int, end: int, joined: bool) -> Jaxpr:
     """With both barriers for the launch that is the equations from `begin` to `end`."""
     awaited: set[Var] = set()
     waits = lambda eqn: not awaited.isdisjoint(_variables(eqn.invars))
@@ -118,10 +167,36 @@ def _spanning(jaxpr: Jaxpr, begin: int, end: int) -> Jaxpr:
             before.append(eqn)
     if not sums or any(map(_may_send, before[begin:])):
         return jaxpr
+    if joined:
+        joins, flat, cuts = zip(*map(_as_one, _alike(sums)), strict=True)
+        before, sums, finish = [*before, *joins], [*flat], [*cuts, *finish]
     until = [*before, *sums, *meanwhile]
     jaxpr = jaxpr.replace(eqns=[*until, *finish])
     jaxpr = _barrier(jaxpr, len(until), (x for eqn in sums + meanwhile for x in eqn.outvars))
     return _barrier(jaxpr, len(before), [*(x for eqn in sums for x in eqn.invars), *jaxpr.invars])
+
+
+def _alike(sums: Sequence[JaxprEqn]) -> Iterable[list[JaxprEqn]]:
+    """Sums of an array each, by their axes and type."""
+    kinds = collections.defaultdict(list)
+    for eqn in sums:
+        kinds[eqn.primitive, str(eqn.params), _types(eqn.invars)[0].dtype].append(eqn)
+    return kinds.values()
+
+
+def _as_one(sums: Sequence[JaxprEqn]) -> tuple[JaxprEqn, JaxprEqn, JaxprEqn]:
+    """Three equations in their place: the terms are joined, summed, and cut."""
+    terms = [x for eqn in sums for x in eqn.invars]
+
+    def three(*terms):
+        flat = jax.jit(lambda xs: jnp.concatenate([x.ravel() for x in xs]))(terms)
+        summed = sums[0].primitive.bind(flat, **sums[0].params)
+        sizes, shapes = [x.size for x in terms], [x.shape for x in terms]
+        return jax.jit(lambda x: [*map(jnp.reshape, lax.split(x, sizes), shapes)])(summed)
+
+    join, total, cut = jax.make_jaxpr(three)(*_types(terms)).eqns
+    results = [x for eqn in sums for x in eqn.outvars]
+    return join.replace(invars=terms), total, cut.replace(outvars=results)
 
 
 def _barrier(jaxpr: Jaxpr, at: int, among: Iterable[Any]) -> Jaxpr:
@@ -129,7 +204,7 @@ def _barrier(jaxpr: Jaxpr, at: int, among: Iterable[Any]) -> Jaxpr:
     later = jaxpr.eqns[at:]
     read = {*_variables([*(x for eqn in later for x in eqn.invars), *jaxpr.outvars])}
     held = [x for x in _variables(among) if x in read]
-    (barrier,) = jax.make_jaxpr(_primitive.bind)(*(x.aval for x in held)).eqns
+    (barrier,) = jax.make_jaxpr(_primitive.bind)(*_types(held)).eqns
     new = dict(zip(held, barrier.outvars, strict=True))
     renamed = lambda xs: [new.get(x, x) if isinstance(x, Var) else x for x in xs]
     later = [eqn.replace(invars=renamed(eqn.invars)) for eqn in later]
@@ -145,6 +220,10 @@ def _may_send(eqn: JaxprEqn) -> bool:
 
 def _within(scope: str, eqn: JaxprEqn) -> bool:
     return scope in str(eqn.source_info.name_stack)
+
+
+def _types(atoms: Iterable[Any]) -> list[Any]:
+    return [x.aval for x in atoms]
 
 
 def _variables(atoms: Iterable[Any]) -> Sequence[Var]:

@@ -118,11 +118,6 @@ class Workers:
         return "worker" if self.per_device == 1 else ("worker", "local")
 
     @property
-    def asynchronous(self) -> dict[str, Any] | None:
-        """Compiler options for programs that use what is summed later; None on a CPU."""
-        return overlapping.OPTIONS.get(self.mesh.devices.flat[0].platform)
-
-    @property
     def sharding(self) -> NamedSharding:
         """Of stacked arrays `[W, ...]`."""
         return NamedSharding(self.mesh, P("worker"))
@@ -176,6 +171,7 @@ class Workers:
         fn: Callable,
         *,
         donate_argnums: int | Sequence[int] = (),
+        overlap: bool = False,
         compiler_options: Mapping[str, Any] | None = None,
     ) -> Callable:
         """Compiles a function of one worker into one program of all workers.
@@ -185,8 +181,9 @@ class Workers:
                 one worker's (no leading axis), and `self.axis` is bound for `collectives` and
                 rules. `shared` must come out the same on all workers.
             donate_argnums: arguments whose memory the results may reuse, as in `jax.jit`.
-            compiler_options: XLA's, as in `jax.jit`; `self.asynchronous` for a program in which
-                an average is launched steps before it is used.
+            overlap: whether `fn` is several steps, during which the averages that a late rule
+                launches are to travel (`jaxdist.overlapping`).
+            compiler_options: XLA's, as in `jax.jit`; they go before those that `overlap` brings.
 
         Returns:
             The jitted function of stacked arrays `[W, ...]`.
@@ -194,7 +191,12 @@ class Workers:
         Raises:
             ValueError: when it is called, if an array of the workers has no first axis of length W.
         """
-        k = self.per_device
+        k, options = self.per_device, dict(compiler_options or {})
+        if overlap:
+            chips = [*self.mesh.devices.flat]
+            split = len(chips) > self.mesh.shape["worker"]
+            form = overlapping.form(chips[0], slices=len({*map(home, chips)}), split=split)
+            fn, options = overlapping.overlapped(fn, form.joined), form.options | options
 
         def block(shared, *stacked):
             if k == 1:
@@ -216,12 +218,11 @@ class Workers:
                     check_vma=k == 1,
                 )(shared, *stacked)
 
-        options = None if compiler_options is None else dict(compiler_options)
         return jax.jit(
             program,
             donate_argnums=donate_argnums,
             keep_unused=True,  # the results take the memory of what is not used, too
-            compiler_options=options,
+            compiler_options=options or None,
         )
 
 

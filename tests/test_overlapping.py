@@ -8,8 +8,8 @@ import numpy as np
 import optax
 import pytest
 
-from jaxdist import Workers, rules
-from jaxdist.overlapping import overlapped
+from jaxdist import Workers, collectives, rules
+from jaxdist.overlapping import LAUNCH, overlapped
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
 
@@ -26,7 +26,7 @@ BATCHES = [*RNG.normal(size=(5, 4, 6, 6)).astype(np.float32)]
 LETTERS = {"dot_general": ".", "optimization_barrier": "|", "all_reduce": "s"}
 
 
-def programs(rule, devices=4, **more):
+def programs(rule, devices=4, joined=False, **more):
     """Steps 2 to 6, each with one matrix product, lowered as they are and overlapped; arguments."""
     inner = {"fsdp": 2} if devices == 8 else None
     workers = Workers.create(4, devices=jax.devices()[:devices], inner=inner)
@@ -41,7 +41,7 @@ def programs(rule, devices=4, **more):
         return t + len(batches), (params, state)
 
     given = jnp.int32(2), *workers.put((PARAMS, jax.vmap(tx.init)(PARAMS), BATCHES))
-    return *(workers.spmd(f).lower(*given) for f in (steps, overlapped(steps))), given
+    return *(workers.spmd(f).lower(*given) for f in (steps, overlapped(steps, joined))), given
 
 
 def order(lowered):
@@ -57,6 +57,29 @@ def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
     assert order(plain) == ".s...s."
     assert order(spanning) == (".|s..|.|s.|" if "delay" in LATE[rule] else ".|s...||s.|")
     jax.tree.map(np.testing.assert_array_equal, spanning.compile()(*given), plain.compile()(*given))
+
+
+@pytest.mark.parametrize("devices", [4, 2])
+@pytest.mark.parametrize("rule", LATE)
+def test_joined_a_launch_is_one_sum_of_the_same_numbers(rule, devices):
+    plain, joined, given = programs(rule, devices, joined=True)
+    assert order(joined) == order(programs(rule, devices)[1])
+    assert joined.as_text().count("stablehlo.all_reduce") == 2
+    jax.tree.map(np.testing.assert_array_equal, joined.compile()(*given), plain.compile()(*given))
+
+
+def test_only_terms_of_one_type_are_joined():
+    def launch(shared, *terms):
+        with jax.named_scope(LAUNCH):
+            return shared, collectives.sum(terms, "worker")
+
+    terms = PARAMS["a"], np.full(4, 2**24 + 1, np.int32), PARAMS["b"][:, 0]
+    program = Workers.create(4, devices=jax.devices()[:4]).spmd(overlapped(launch, joined=True))
+    assert program.lower(0, *terms).as_text().count("stablehlo.all_reduce") == 2
+    _, (a, whole, b) = program(0, *terms)
+    assert whole.tolist() == [2**26 + 4] * 4
+    np.testing.assert_allclose(a[0], terms[0].sum(0), atol=1e-6)
+    np.testing.assert_allclose(b[0], terms[2].sum(0), atol=1e-6)
 
 
 @pytest.mark.parametrize("compress", ["int8", "power_sgd(rank=1)"])

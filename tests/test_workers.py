@@ -116,7 +116,6 @@ def test_a_run_records_the_groups_it_was_built_with(homes, devices):
 def test_compiler_options_reach_the_compiler():
     """As those with which TPUs sum beside the steps, which CPUs do not know."""
     workers = Workers.create(1, devices=jax.devices()[:1])
-    assert workers.asynchronous is None
     program = workers.spmd(lambda t, x: (t, x), compiler_options={"xla_no_such_option": True})
     with pytest.raises(jax.errors.JaxRuntimeError, match="xla_no_such_option"):
         program.trace(0, np.ones(1, np.float32)).lower().compile()

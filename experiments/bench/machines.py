@@ -27,7 +27,6 @@ from rich.table import Table
 
 from experiments.bench import common
 from jaxdist import Workers, rules
-from jaxdist.overlapping import overlapped
 from jaxdist.preflight import Sending, sendings, target
 from jaxdist.preflight.hlo import matrix_products
 from jaxdist.steps import at_step
@@ -175,8 +174,7 @@ class Machine:
                 params, t = optax.apply_updates(params, updates), t + 1
             return t, (params, state)
 
-        steps, options = (overlapped(one), self.workers.asynchronous) if at[1:] else (one, None)
-        step = self.workers.spmd(steps, donate_argnums=(1, 2), compiler_options=options)
+        step = self.workers.spmd(one, donate_argnums=(1, 2), overlap=len(at) > 1)
         shared = jax.ShapeDtypeStruct((), jnp.int32)
         lowered = step.lower(shared, self.params, state, self.batch)
         return lowered.compile()

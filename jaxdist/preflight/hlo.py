@@ -13,8 +13,9 @@ from jaxdist.traffic import Collective, array_bytes, compiled, groups_of
 _INSTRUCTION = re.compile(r"^\s+(?:ROOT )?%?(?P<name>[\w.\-]+) = (?P<rest>.*)$")
 _KINDS = "all-reduce|all-gather|reduce-scatter|collective-permute|all-to-all"
 _OPERATION = re.compile(rf"(?<![\w-])(?P<kind>{_KINDS})(?P<start>-start)?\(")
-_DONE = re.compile(rf"(?<![\w-])(?:{_KINDS}|async)-done\([^%)]*%?(?P<of>[\w.\-]+)")
-_ASYNC = re.compile(r"(?<![\w-])async-start\(.*calls=%?(?P<calls>[\w.\-]+)")
+_DONE = re.compile(rf"(?<![\w-])(?:{_KINDS}|async|call)-done\([^%)]*%?(?P<of>[\w.\-]+)")
+_ASYNC = re.compile(r"(?<![\w-])(?:async|call)-start\(.*(?:calls|to_apply)=%?(?P<calls>[\w.\-]+)")
+"""Also what a TPU hands to its SparseCores, which is a call."""
 _CHAIN = re.compile(r"chain_id=\"(?P<chain>\d+)\"")
 _END = re.compile(r"custom_call_target=\"AsyncCollective(?P<end>Start|Done)\"")
 _CALLS = re.compile(r"(?:calls|to_apply|body|condition)=%?([\w.\-]+)")

@@ -75,6 +75,20 @@ def test_what_is_not_started_is_not_overlapped():
     assert sending.overlapped is None
 
 
+def test_a_sum_on_sparse_cores_is_a_call():
+    called = """
+%called (p: f32[8,8]) -> f32[8,8] {
+  ROOT %all-reduce.3 = f32[8,8]{1,0} all-reduce(%p), replica_groups={}, to_apply=%sum
+}, execution_thread="sparsecore"
+"""
+    entry = ASYNC.replace("all-reduce-", "call-").replace(
+        "channel_id=1, GROUPS, to_apply=%sum",
+        'async_execution_thread="sparsecore", to_apply=%called',
+    )
+    (sending,) = sendings(HEAD + called + entry, TWO_HOMES)
+    assert (sending.collective, sending.overlapped) == (Collective("all-reduce", 256, 4), 2)
+
+
 WRAPPED = """
 %async_computation (p: f32[8]) -> f32[32] {
   ROOT %all-gather.1 = f32[32]{0} all-gather(%p), replica_groups={{0,1,2,3}}, dimensions={0}

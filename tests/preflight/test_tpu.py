@@ -67,15 +67,16 @@ def test_between_slices_goes_the_rule_s_own():
 
 @tpu
 @pytest.mark.slow
-def test_steps_run_while_a_late_average_is_on_its_way():
+@pytest.mark.parametrize("on", ["v5e:2x2", "v6e:2x2"])
+def test_all_later_steps_run_while_a_late_average_is_on_its_way(on):
     """A round launches it at the first of its steps, and uses it at the last."""
     (report,) = found(
         *("--config", "digits", "--rule", "lasgd", "--rule.period", "4", "--rule.delay", "3"),
-        *("--round_steps", "4", "--with", "model=mlp(widths=[2048, 2048])", "--on", "v5e:2x2"),
+        *("--round_steps", "4", "--with", "model=mlp(widths=[2048, 2048])", "--on", on),
     )
-    sent = report["programs"]["round"]["collectives"]
-    size = lambda collectives: sum(c["bytes"] for c in collectives)
-    assert size(c for c in sent if c["products_meanwhile"]) > 0.9 * size(sent) > 0
+    program = report["programs"]["round"]
+    meanwhile = {sent["products_meanwhile"] for sent in program["collectives"]}
+    assert meanwhile == {program["matrix_products"] * 3 // 4}
 
 
 @cuda

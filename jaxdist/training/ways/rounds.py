@@ -7,7 +7,6 @@ import numpy as np
 
 from jaxdist import collectives
 from jaxdist.checks import check_integer
-from jaxdist.overlapping import overlapped
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed, Progress
@@ -109,10 +108,7 @@ def round_program(run: Run, traffic: Traffic, start: int) -> Callable:
             losses.append(metrics["loss"])
         return step + len(batches), (own, metrics, losses)
 
-    if not traffic.delayed:
-        return run.workers.spmd(one_worker, donate_argnums=1)
-    options = run.workers.asynchronous
-    return run.workers.spmd(overlapped(one_worker), donate_argnums=1, compiler_options=options)
+    return run.workers.spmd(one_worker, donate_argnums=1, overlap=traffic.delayed)
 
 
 def round_ends(run: Run, traffic: Traffic, length: int) -> np.ndarray:
