@@ -142,13 +142,16 @@ def compile_programs(run: Run, traffic: Traffic) -> list[Program]:
     return programs
 
 
-def compile_step(run: Run, name: str, at: int | None = None) -> Program:
-    """Compiles what is done at a step; for None what is done at any, with a sync as a branch."""
+def compile_step(run: Run, name: str, at: int | None = None, **options: Any) -> Program:
+    """Compiles what is done at a step; for None what is done at any, with a sync as a branch.
+
+    `options` are the compiler's.
+    """
     batch, period = Feed(run).shapes, run.probe_period
     probed = period is not None and (at is None or (at + 1) % period == 0)
     given = batch, batch if probed else None
     step = jax.jit(make_step(run), donate_argnums=0, keep_unused=True)
-    return _compiled(run, name, 1, step, (abstract(run), *given), given, at)
+    return _compiled(run, name, 1, step, (abstract(run), *given), given, at, **options)
 
 
 def _compiled(
@@ -159,13 +162,14 @@ def _compiled(
     arguments: Sequence[Any],
     besides: Any,
     at: int | None = None,
+    **options: Any,
 ) -> Program:
     """Compiles a program of its arguments, of which some are `besides` the run's state."""
     start = time.perf_counter()
     with contextlib.nullcontext() if at is None else at_step(at):
         traced = program.trace(*arguments)
     on_gpus = run.workers.mesh.devices.flat[0].platform == "gpu"
-    compiled = traced.lower().compile(WITHOUT_TRIALS if on_gpus else None)
+    compiled = traced.lower().compile(WITHOUT_TRIALS | options if on_gpus else options)
     seconds = time.perf_counter() - start
     text, cost = compiled.as_text(), compiled.cost_analysis() or {}
     memory = _memory(run, besides, compiled.memory_analysis())
