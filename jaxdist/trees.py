@@ -100,8 +100,7 @@ def join(parts: Sequence[jax.Array]) -> jax.Array:
     """The concatenation of flat arrays."""
     if len(parts) == 1:
         return parts[0]
-    together = lambda *parts: jnp.concatenate(parts)
-    return lax.platform_dependent(*parts, cpu=functools.partial(_once, together), default=together)
+    return once(lambda *parts: jnp.concatenate(parts), *parts)
 
 
 def cut(flat: jax.Array, sizes: Sequence[int]) -> list[jax.Array]:
@@ -124,6 +123,11 @@ def cut(flat: jax.Array, sizes: Sequence[int]) -> list[jax.Array]:
         ]
 
     return lax.platform_dependent(flat, cpu=on_cpu, default=at_once)
+
+
+def once(make: Callable, *args: jax.Array) -> Any:
+    """`make(*args)`, on a CPU not fused with what uses it."""
+    return lax.platform_dependent(*args, cpu=functools.partial(_once, make), default=make)
 
 
 def _once(make: Callable, *args: jax.Array) -> Any:

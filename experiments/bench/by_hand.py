@@ -1,10 +1,11 @@
 """What the benchmark's step costs with nothing around it: written by hand, with JAX alone.
 
 The equations of some rules, and a step of the benchmark's CNN under them (`ByHand`). What is slower
-than this is ours to mend; what a benchmark against others wants beyond it is XLA's.
+than this is ours to mend; its matrix products alone (`ByHand.products`) are the limit.
 """
 
 import time
+from collections.abc import Callable
 
 import jax
 import jax.numpy as jnp
@@ -16,6 +17,9 @@ from jax.sharding import PartitionSpec as P
 
 from experiments.bench import common
 from jaxdist.collectives import Axis
+from jaxdist.preflight.flops import flops
+
+SIDE = 256
 
 
 class ByHand:
@@ -76,6 +80,17 @@ class ByHand:
             before = loss
         jax.block_until_ready(self._state)
         return time.perf_counter() - began
+
+    def products(self) -> Callable[[int], float]:
+        """A side with the step's multiplications alone, as square matrices that stay in a cache."""
+        x, y = self._batches[0]
+        one = [np.asarray(a)[0] for a in (x, y)]
+        needed = flops(jax.make_jaxpr(jax.grad(_loss))(self.weights()[0], *one))
+        times = round(needed / (2 * SIDE**3))
+        power = lambda a: lax.fori_loop(0, times, lambda _, b: b @ a, a, unroll=True)
+        program = jax.jit(jax.shard_map(power, mesh=x.sharding.mesh, out_specs=P("worker")))
+        means = np.full((len(x) * SIDE, SIDE), 1 / SIDE, np.float32)  # their own square
+        return common.repeated(program, jax.device_put(means, x.sharding))
 
     def weights(self) -> list[dict[str, np.ndarray]]:
         """The parameters of each worker by name."""

@@ -6,7 +6,7 @@ driven as the trainer does, all in turn: LeNet-5 on 28 x 28 x 1 images, the shap
 and ResNet-20 on 32 x 32 x 3. `--check` takes steps with and without LPF-SGD at gamma = 0 instead,
 which must be the same.
 
-"sgd and normals" is the limit of LPF-SGD: the step of SGD, and as many normal numbers by JAX alone.
+"sgd and normals" is the limit of LPF-SGD: the step of SGD, and as many normal numbers, drawn alike.
 """
 
 import argparse
@@ -25,6 +25,7 @@ from experiments.arguments import POSITIVE
 from experiments.bench import common
 from jaxdist.data import digits
 from jaxdist.flatness import Oracle, asam_value_and_grad, lpf_value_and_grad, sam_value_and_grad
+from jaxdist.flatness.threefry import unrolled
 from jaxdist.models import MODELS
 from jaxdist.training import Run
 
@@ -96,7 +97,7 @@ def normals(size: int) -> Callable[[int], float]:
     @jax.jit
     def draw(own):
         key, *keys = jax.random.split(own[0], 1 + SAMPLES)
-        return key, [jax.random.normal(each, (size,)) for each in keys]
+        return key, [jax.random.normal(unrolled(each), (size,)) for each in keys]
 
     return common.repeated(draw, draw(draw((jax.random.key(0), None))))
 

@@ -77,7 +77,9 @@ def measure(
     ours: OurSide, theirs: TorchSide, pairs: int, steps: int, hand: ByHand | None = None
 ) -> dict[str, Any]:
     """Times all sides in turn; prints the rates and returns them for the last line."""
-    sides = {"ours": ours, "torch": theirs.run} | ({} if hand is None else {"by hand": hand})
+    sides = {"ours": ours, "torch": theirs.run}
+    limits = {} if hand is None else {"by hand": hand, "products": hand.products()}
+    sides |= limits
     for side in sides.values():
         side(2 * common.PERIOD)  # compiles, and warms up
     taken = common.interleave(sides, steps, pairs)
@@ -92,7 +94,7 @@ def measure(
     over = lambda name: round(common.ratio(rates[name], rates["torch"]), 3)
     return {
         "ratio": over("ours"),
-        **({} if hand is None else {"ratio_by_hand": over("by hand")}),
+        **{f"ratio_{name.replace(' ', '_')}": over(name) for name in limits},
         "ratios": [round(r, 3) for r in ratios],
         "samples_per_second": {name: [round(r) for r in each] for name, each in rates.items()},
         "steps": steps,

@@ -13,7 +13,7 @@ from jaxdist.flatness import base, noise
 from jaxdist.flatness.base import LOOPS, NOISE, Loop, Loss, Oracle
 from jaxdist.flatness.noise import SCALES, FilterAxis, Scale
 from jaxdist.rules.base import PARTS, check_axis, may_be_positive, parts
-from jaxdist.trees import Count
+from jaxdist.trees import Count, once
 
 
 def lpf_value_and_grad(
@@ -226,13 +226,13 @@ def _perturbed(gamma, num_samples, scale, filter_axis, antithetic, loop) -> Call
             params, gamma=noise.at(gamma, step), scale=scale, filter_axis=filter_axis
         )
 
-        def of_sample(i):
+        def of_sample(params, size, key, i):
             tau = noise.draw(jax.random.fold_in(key, i // 2 if antithetic else i), size, params)
             if antithetic:
                 tau = jax.tree.map(lambda t: (1 - 2 * (i % 2)) * t, tau)
             return noise.add(params, tau)
 
-        return of_sample
+        return lambda i: once(of_sample, params, size, key, i)
 
     return perturbed
 

@@ -13,6 +13,7 @@ from jax import lax
 from jaxdist.checks import check_choice
 from jaxdist.flatness import base
 from jaxdist.flatness.base import Params
+from jaxdist.flatness.threefry import unrolled
 
 Scale = Literal["std", "var", "std_norm", "isotropic", "elementwise"]
 Axes = int | tuple[int, ...]
@@ -126,7 +127,7 @@ def draw(key: jax.Array, deviation: Params, params: Params, sample: Draw | None 
     dtype = jnp.result_type(jnp.float32, *leaves)
     ends = np.cumsum([0, *(x.size for x in leaves)])
     # One draw for all: as many draws as leaves take XLA several times longer to compile.
-    flat = (sample or jax.random.normal)(key, (int(ends[-1]),), dtype)
+    flat = (sample or jax.random.normal)(unrolled(key), (int(ends[-1]),), dtype)
     parts = jnp.split(flat, ends[1:-1]) if leaves else []
     noise = [part.reshape(x.shape) for part, x in zip(parts, leaves, strict=True)]
     return jax.tree.map(jnp.multiply, deviation, treedef.unflatten(noise))

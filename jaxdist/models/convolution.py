@@ -6,6 +6,7 @@ take many times longer. Here the transposes are written out instead: in a primit
 because a function with `jax.custom_vjp` has no forward-mode derivative.
 """
 
+import math
 from collections.abc import Callable
 from functools import partial
 
@@ -15,7 +16,13 @@ from jax import lax
 from jax.extend.core import Primitive
 from jax.interpreters import ad, batching, mlir
 
+from jaxdist.models import blocked
 from jaxdist.trees import vary
+
+CACHED = 2**18
+"""Numbers in a convolution's three arrays up to which it is not done in blocks."""
+WINDOW = 7 * 7
+"""Pixels of the largest usual kernel. A larger window is the dy of `_transpose_kernel`."""
 
 
 def convolve(
@@ -23,8 +30,8 @@ def convolve(
 ) -> jax.Array:
     """`lax.conv_general_dilated` as `nnx.Conv` calls it, for one group of channels.
 
-    The values are the same bit by bit, and every transformation works. Off the CPU it is
-    `lax.conv_general_dilated` itself.
+    The values are the same up to rounding, and every transformation works. Large batches of images
+    go a few at a time (`blocked`). Off the CPU it is `lax.conv_general_dilated` itself.
 
     Args:
         x: `[B, *space, C]`.
@@ -65,6 +72,37 @@ def _plain(x, kernel, *, strides, padding, **options):
     return lax.conv_general_dilated(
         x, kernel, strides, padding, dimension_numbers=numbers, **options
     )
+
+
+def _in_blocks(x, kernel, **options):
+    """`_plain` by `blocked`, where that is the faster one."""
+    y = jax.eval_shape(partial(_plain, **options), x, kernel)
+    strides, dilation = options["strides"], options["rhs_dilation"]
+    pads = [(0, 0, 0), *((low, high, 0) for low, high in options["padding"]), (0, 0, 0)]
+    pad = lambda x: lax.pad(x, jnp.zeros((), x.dtype), pads)
+    window, image = math.prod(kernel.shape[:-2]), math.prod(y.shape[1:-1])
+    copied = image * window * x.shape[-1]
+    large = x.size + kernel.size + y.size > CACHED
+    thin = y.shape[-1] < 8 and len(x) * copied > CACHED  # XLA's slowest
+    if x.dtype == jnp.float32 and options["lhs_dilation"] == (1, 1) and x.size and y.size:
+        if image <= WINDOW < window and strides == (1, 1) and large:
+            x, dy = pad(jnp.swapaxes(x, 0, 3)), jnp.moveaxis(kernel, 2, 0)
+            return jnp.moveaxis(blocked.kernel_gradient(x, dy, y.shape[1:3], dilation), 2, 0)
+        fits = 1 < window <= WINDOW and copied <= blocked.COPIED
+        if fits and dilation == (1, 1) and (large or thin):
+            return blocked.convolution(pad(x), kernel, strides)
+    return _plain(x, kernel, **options)
+
+
+def _on_cpu(context, *arrays, **options):
+    """In blocks, unless XLA may split the examples over devices: a loop would gather them."""
+    axes = context.module_context.axis_context
+    if hasattr(axes, "mesh"):  # in a shard_map
+        alone = all(n == 1 or name in axes.manual_axes for name, n in axes.mesh.shape.items())
+    else:
+        alone = axes.num_devices == 1
+    lower = mlir.lower_fun(_in_blocks if alone else _plain, multiple_results=False)
+    return lower(context, *arrays, **options)
 
 
 def _spread(sizes, dilation):
@@ -119,5 +157,6 @@ _primitive = Primitive("channels_last_convolution")
 _primitive.def_impl(_plain)
 _primitive.def_abstract_eval(_abstract)
 mlir.register_lowering(_primitive, mlir.lower_fun(_plain, multiple_results=False))
+mlir.register_lowering(_primitive, _on_cpu, platform="cpu")
 ad.defbilinear(_primitive, _transpose_x, _transpose_kernel)
 batching.primitive_batchers[_primitive] = _batch

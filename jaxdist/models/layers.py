@@ -13,6 +13,7 @@ from jax import lax
 from jax.sharding import PartitionSpec
 
 from jaxdist.models.convolution import convolve
+from jaxdist.trees import once
 
 
 class Chain(nnx.Module):
@@ -169,11 +170,17 @@ def max_pool(x: jax.Array) -> jax.Array:
 @max_pool.defjvp
 def _max_pool_jvp(primals, tangents):
     (x,), (dx,) = primals, tangents
-    y = max_pool(x)
-    a, b, c, _ = _corners(_windows(x))
-    first = jnp.where(a == y, 0, jnp.where(b == y, 1, jnp.where(c == y, 2, 3)))
+    # XLA's CPU compiler would find them anew for each pixel, which is cheap only in whole vectors.
+    y, first = once(_maxima, x) if x.shape[-1] % 8 else _maxima(x)
     here = first[:, :, None, :, None] == jnp.arange(4).reshape(1, 1, 2, 1, 2, 1)
     return y, jnp.where(here, _windows(dx), 0).sum((2, 4))
+
+
+def _maxima(x):
+    """Of each window the maximum, and the first corner that has it."""
+    y = max_pool(x)
+    a, b, c, _ = _corners(_windows(x))
+    return y, jnp.where(a == y, 0, jnp.where(b == y, 1, jnp.where(c == y, 2, 3)))
 
 
 def mean_pool(x: jax.Array) -> jax.Array:
