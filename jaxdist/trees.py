@@ -125,21 +125,22 @@ def cut(flat: jax.Array, sizes: Sequence[int]) -> list[jax.Array]:
     return lax.platform_dependent(flat, cpu=on_cpu, default=at_once)
 
 
-def once(make: Callable, *args: jax.Array) -> Any:
+def once(make: Callable, *args: Any) -> Any:
     """`make(*args)`, on a CPU not fused with what uses it."""
+    if not isinstance(lax.optimization_barrier(True), jax.core.Tracer):  # nothing is compiled
+        return make(*args)
     return lax.platform_dependent(*args, cpu=functools.partial(_once, make), default=make)
 
 
-def _once(make: Callable, *args: jax.Array) -> Any:
+def _once(make: Callable, *args: Any) -> Any:
     """`make(*args)` for XLA's CPU compiler, which otherwise makes it anew wherever it is used.
 
     For n arrays that are joined and cut again these are n^2 operations, and minutes of compiling.
     What comes out of a branch is made once, if the compiler does not know that it is always taken.
     Nor does it know numbers from there: pieces that begin at such places are cut by one program.
     """
-    made = lambda *args: vary(make(*args), args)
-    never = lambda *args: jax.tree.map(jnp.zeros_like, made(*args))
-    return lax.cond(lax.optimization_barrier(True), made, never, *args)
+    never = lambda *args: jax.tree.map(jnp.zeros_like, make(*args))
+    return lax.cond(lax.optimization_barrier(True), make, never, *args)
 
 
 def _varying(x: Any) -> frozenset[str]:

@@ -21,6 +21,7 @@ LAYERS = {  # examples, side, channels in and out, window, stride
     "lenet5 1": (128, 28, 1, 6, 5, 1),
     "resnet20 1": (32, 32, 16, 16, 3, 1),
     "resnet20 3": (32, 8, 64, 64, 3, 1),
+    "resnet18 stem": (32, 32, 3, 64, 3, 1),
     "resnet18 1": (32, 32, 64, 64, 3, 1),
     "resnet18 2, strided": (32, 32, 64, 128, 3, 2),
     "resnet18 4": (32, 4, 512, 512, 3, 1),

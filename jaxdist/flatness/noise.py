@@ -127,7 +127,8 @@ def draw(key: jax.Array, deviation: Params, params: Params, sample: Draw | None 
     dtype = jnp.result_type(jnp.float32, *leaves)
     ends = np.cumsum([0, *(x.size for x in leaves)])
     # One draw for all: as many draws as leaves take XLA several times longer to compile.
-    flat = (sample or jax.random.normal)(unrolled(key), (int(ends[-1]),), dtype)
+    shape = (int(ends[-1]),)
+    flat = sample(key, shape, dtype) if sample else jax.random.normal(unrolled(key), shape, dtype)
     parts = jnp.split(flat, ends[1:-1]) if leaves else []
     noise = [part.reshape(x.shape) for part, x in zip(parts, leaves, strict=True)]
     return jax.tree.map(jnp.multiply, deviation, treedef.unflatten(noise))

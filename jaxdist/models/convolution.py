@@ -89,19 +89,20 @@ def _in_blocks(x, kernel, **options):
             x, dy = pad(jnp.swapaxes(x, 0, 3)), jnp.moveaxis(kernel, 2, 0)
             return jnp.moveaxis(blocked.kernel_gradient(x, dy, y.shape[1:3], dilation), 2, 0)
         fits = 1 < window <= WINDOW and copied <= blocked.COPIED
-        if fits and dilation == (1, 1) and (large or thin):
+        if fits and dilation == (1, 1) and (thin or (large and x.shape[-1] >= 8)):
             return blocked.convolution(pad(x), kernel, strides)
     return _plain(x, kernel, **options)
 
 
 def _on_cpu(context, *arrays, **options):
-    """In blocks, unless XLA may split the examples over devices: a loop would gather them."""
+    """In blocks, unless sizes are symbolic or examples may be split: a loop would gather them."""
     axes = context.module_context.axis_context
     if hasattr(axes, "mesh"):  # in a shard_map
         alone = all(n == 1 or name in axes.manual_axes for name, n in axes.mesh.shape.items())
     else:
         alone = axes.num_devices == 1
-    lower = mlir.lower_fun(_in_blocks if alone else _plain, multiple_results=False)
+    known = all(isinstance(x.size, int) and not any(x.sharding.spec) for x in context.avals_in)
+    lower = mlir.lower_fun(_in_blocks if alone and known else _plain, multiple_results=False)
     return lower(context, *arrays, **options)
 
 

@@ -15,7 +15,7 @@ CASES = {  # x, kernel, strides, padding
     "wide, a rest": ((35, 9, 13, 32), (3, 3, 32, 48), (1, 1), ((1, 1), (1, 1))),
     "narrow, a rest": ((67, 32, 30, 2), (5, 4, 2, 6), (1, 1), ((0, 2), (1, 0))),
     "strides, pixels unused": ((19, 24, 32, 24), (3, 3, 24, 16), (2, 3), ((0, 0), (1, 1))),
-    "narrow, strides": ((3, 130, 128, 3), (7, 7, 3, 16), (2, 2), ((3, 3), (3, 3))),
+    "narrow, strides": ((9, 70, 128, 3), (7, 7, 3, 16), (2, 2), ((3, 3), (3, 3))),
 }
 
 
@@ -54,7 +54,7 @@ def close(ours, theirs):
 def test_values_and_gradients(case):
     layer, x, kernel = arguments(case)
     lowered = jax.jit(lambda *both: (layer(*both), *gradients(layer)(*both))).lower(x, kernel)
-    assert lowered.as_text().count("stablehlo.gather") >= 1
+    assert lowered.as_text().count("stablehlo.while") >= 1
     close(lowered.compile()(x, kernel), oracle(x, kernel, *CASES[case][2:]))
 
 
@@ -82,6 +82,15 @@ def test_examples_on_several_devices_stay_there():
     program = jax.jit(layer).lower(jax.device_put(x[:34], split), kernel).compile()
     assert "all-gather" not in program.as_text()
     assert program.output_shardings.is_equivalent_to(split, 4)
+
+
+def test_symbolic_sizes_and_explicit_axes():
+    layer, x, kernel = arguments("wide, a rest")
+    any_batch = jax.ShapeDtypeStruct(jax.export.symbolic_shape("b, 9, 13, 32"), x.dtype)
+    exported = jax.export.export(jax.jit(layer))(any_batch, kernel).call(x, kernel)
+    with jax.set_mesh(jax.make_mesh((1,), ("data",), (jax.sharding.AxisType.Explicit,))):
+        explicit = jax.jit(layer)(jax.device_put(x, P("data")), kernel)
+    close([exported, explicit], [layer(x, kernel)] * 2)
 
 
 @pytest.mark.parametrize("platform", ["tpu", "cuda"])
