@@ -3,11 +3,25 @@
 import ast
 import difflib
 import inspect
+import json
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+EXTRAS = {
+    "train": (
+        *("PIL", "chex", "flax", "grain", "importlib_resources", "matfree", "matplotlib", "orbax"),
+        *("rich", "sklearn", "tensorflow_datasets", "threadpoolctl", "tyro"),
+    ),
+    "export": ("safetensors",),
+    "hub": ("huggingface_hub",),
+    "tensorboard": ("tensorboardX",),
+    "wandb": ("wandb",),
+}
+"""The top-level modules that each extra of the package installs."""
 
 
 def lookup(table: Mapping[str, T], name: str, kind: str) -> T:
@@ -124,8 +138,34 @@ def _call(node: ast.expr) -> tuple[str, dict[str, Any]]:
 def install(extra: str) -> str:
     """The command that installs one of the library's extras, for an error that asks for it.
 
+    It names the source that jaxdist was installed from, because no package index has jaxdist.
+
     Example:
-        >>> install("tpu")
-        'pip install -e ".[tpu]" (in a checkout of jaxdist)'
+        >>> install("tpu").startswith("pip install ") and "[tpu]" in install("tpu")
+        True
     """
-    return f'pip install -e ".[{extra}]" (in a checkout of jaxdist)'
+    import importlib.metadata
+
+    try:
+        recorded = importlib.metadata.distribution("jaxdist").read_text("direct_url.json")
+    except importlib.metadata.PackageNotFoundError:
+        recorded = None
+    origin = json.loads(recorded or "{}")
+    if "url" not in origin or origin.get("dir_info", {}).get("editable"):
+        return f'pip install -e ".[{extra}]" (in a checkout of jaxdist)'
+    url = origin["url"]
+    if vcs := origin.get("vcs_info"):
+        url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
+    return f"pip install {shlex.quote(f'jaxdist[{extra}] @ {url}')}"
+
+
+def missing_extra(error: BaseException | None) -> str | None:
+    """What to install if an error, or its cause, is a failed import of an optional package."""
+    while error is not None:
+        if isinstance(error, ModuleNotFoundError):
+            package = (error.name or "").partition(".")[0]
+            for extra, packages in EXTRAS.items():
+                if package in packages:
+                    return f"needs {package}: {install(extra)}"
+        error = error.__cause__
+    return None

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 import jaxdist
-from experiments.panels import read_labels
-from experiments.sweep import _jobs
 from jaxdist import rules
 from jaxdist.active import STRATEGIES
+from jaxdist.cli.sweep import _jobs
 from jaxdist.config import SLOTS
 from jaxdist.continual import METHODS
 from jaxdist.federated import ALGORITHMS
+from jaxdist.reporting.panels import read_labels
 
 ROOT = Path(__file__).parents[1]
 PAGES = sorted((ROOT / "docs").rglob("*.md"))

@@ -15,8 +15,7 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import configs
-from jaxdist import topology
+from jaxdist import recipes, topology
 from jaxdist.config import read_component
 from jaxdist.data import npz, tfds
 from jaxdist.data.images import Fit
@@ -281,7 +280,7 @@ def test_options_are_literals(marker):
 def test_config_files_of_others(tmp_path, marker):
     """The config.json of a run is data, whatever stands in it."""
     code = CODE.format(str(marker))
-    plain = configs.load("digits_mgrawa").plain()
+    plain = recipes.load("digits_mgrawa").plain()
     part = lambda name, **change: {name: plain[name] | change}
     for odd in [
         code,
@@ -298,7 +297,7 @@ def test_config_files_of_others(tmp_path, marker):
     ]:
         (tmp_path / "config.json").write_text(odd, errors="surrogateescape")
         with pytest.raises(ValueError, match=r"config|unknown|model"):
-            configs.load(str(tmp_path / "config.json"))
+            recipes.load(str(tmp_path / "config.json"))
 
 
 def test_pickled_arrays(tmp_path, marker):

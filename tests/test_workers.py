@@ -4,8 +4,7 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import configs
-from jaxdist import Workers, collectives, rules, workers
+from jaxdist import Workers, collectives, recipes, rules, workers
 from jaxdist.config import build
 from jaxdist.config.config import from_plain
 from jaxdist.training.state import abstract
@@ -103,7 +102,7 @@ def test_one_slice_or_one_worker_on_each_is_no_hierarchy(homes, size, periods):
 def test_a_run_records_the_groups_it_was_built_with(homes, devices):
     """So that it opens anywhere with a state of the same form."""
     homes(4)
-    config = configs.load("digits", "lsgd")
+    config = recipes.load("digits", "lsgd")
     built = build(config)
     groups = [[0, 1, 2, 3], [4, 5, 6, 7]]
     assert built.description["rule"]["groups"] == groups

@@ -30,9 +30,9 @@ import jax
 from rich.console import Console
 from rich.table import Table
 
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.accelerator_parts import FULL, PARTS, TINY, Bench
+from jaxdist.cli.arguments import POSITIVE
 
 MEMORY = "XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION"
 

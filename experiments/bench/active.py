@@ -28,12 +28,11 @@ import threadpoolctl
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
-from experiments.seeds import spread
-from jaxdist import active
+from jaxdist import active, cli
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits
+from jaxdist.reporting.seeds import spread
 
 PROG = "python -m experiments.bench.active"
 FEATURES, CLASSES, LABELLED, PICKS = 128, 10, 200, 100

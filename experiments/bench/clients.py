@@ -23,10 +23,10 @@ import jax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common, federated
 from experiments.bench.processes import CHILD
+from jaxdist import cli
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.federated import ALGORITHMS
 
 PROG = "python -m experiments.bench.clients"

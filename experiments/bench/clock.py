@@ -30,9 +30,8 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
 from experiments.bench import common, processes
-from jaxdist import Workers, clock, collectives, rules
+from jaxdist import Workers, cli, clock, collectives, rules
 from jaxdist.collectives import Axis
 from jaxdist.data import Loader, digits, shards
 from jaxdist.models import MODELS, Model

@@ -17,10 +17,10 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.by_hand import RULES as BY_HAND
 from jaxdist import Workers, rules
+from jaxdist.cli.arguments import POSITIVE
 
 
 def main(argv: Sequence[str] | None = None) -> None:

@@ -30,14 +30,13 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.processes import Standby
-from experiments.seeds import spread
-from jaxdist import continual
+from jaxdist import cli, continual
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits, normalize
 from jaxdist.models import Model, mlp
+from jaxdist.reporting.seeds import spread
 
 METHODS = ("sgd", "ewc", "ewc(labels='true')", "si", "lwf", "er", "agem")
 SEEDS = (1, 8)  # how many learn at once

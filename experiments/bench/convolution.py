@@ -11,8 +11,8 @@ from collections.abc import Callable
 import jax
 from jax import lax
 
-from experiments.arguments import POSITIVE
 from experiments.bench import common
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.models.convolution import convolve
 
 LAYERS = {  # examples, side, channels in and out, window, stride

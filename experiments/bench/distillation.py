@@ -29,9 +29,9 @@ import numpy as np
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE, at_least
 from experiments.bench import common
+from jaxdist import cli
+from jaxdist.cli.arguments import POSITIVE, at_least
 from jaxdist.data import Dataset, digits
 from jaxdist.distillation import (
     Coordinated,
@@ -154,7 +154,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     fake = [sys.executable, "-m", "experiments.bench.distillation", "--milliseconds"]
     kinds = {"teachers": [*fake, str(milliseconds)]}
     if args.teacher is not None:
-        real = [sys.executable, "-m", "experiments.teacher", "--workdir", str(args.teacher)]
+        real = [sys.executable, "-m", "jaxdist", "teacher", "--workdir", str(args.teacher)]
         kinds["real teachers"] = real
     soft = SoftLabels(dataset.train, np.zeros((len(dataset.train), 10)), num_classes=_CLASSES)
     readers: dict[str, DistillReader] = {}

@@ -15,9 +15,9 @@ import jax
 import numpy as np
 
 import jaxdist
-from experiments import configs
 from experiments.bench import fault_trials as run_of
 from experiments.bench.fault_trials import LOG_EVERY, HangError, Job, Running
+from jaxdist import recipes
 from jaxdist.config import build
 from jaxdist.training import metrics
 from jaxdist.training.record import CHECKPOINTS, CONFIG, METRICS
@@ -263,7 +263,7 @@ CASES = {
 
 def _end(workdir: Path) -> tuple[list[np.ndarray], list[dict[str, Any]]]:
     """What a run has come to: all numbers of its state, and its metrics without the times."""
-    run = build(configs.load(str(workdir / CONFIG)))
+    run = build(recipes.load(str(workdir / CONFIG)))
     state = jaxdist.load(workdir, run).train_state
     state = state._replace(key=jax.random.key_data(state.key))
     lines = metrics.read(workdir / METRICS)

@@ -61,8 +61,8 @@ class Job:
         job = f"--config digits_mgrawa --workers {self.processes} --steps {self.steps}"
         job += f" --checkpoint_every {self.every} --log_every {LOG_EVERY} --eval_every 0"
         return [
-            *(sys.executable, "-m", "experiments.launch", *words.split()),
-            *(sys.executable, "-m", "experiments.train", *job.split()),
+            *(sys.executable, "-m", "jaxdist", "launch", *words.split()),
+            *(sys.executable, "-m", "jaxdist", "train", *job.split()),
             *("--no-progress", "--workdir", str(workdir)),
         ]
 

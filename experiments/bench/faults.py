@@ -24,10 +24,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from experiments.arguments import NATURAL, POSITIVE
 from experiments.bench import common
 from experiments.bench.fault_cases import CASES, Bench, Trial
 from experiments.bench.fault_trials import Job
+from jaxdist.cli.arguments import NATURAL, POSITIVE
 from jaxdist.launch.children import ending
 from jaxdist.workers import force_host_devices
 

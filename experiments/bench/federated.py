@@ -34,11 +34,10 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.processes import Standby, free_port
-from jaxdist import Workers, federated
+from jaxdist import Workers, cli, federated
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits, normalize
 from jaxdist.models import MODELS
 from jaxdist.tasks import classification

@@ -19,10 +19,9 @@ import jax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE, at_least
 from experiments.bench import common, throughput
-from jaxdist import topology
+from jaxdist import cli, topology
+from jaxdist.cli.arguments import POSITIVE, at_least
 from jaxdist.workers import force_host_devices
 
 CYCLE = 16  # steps: a multiple of every period below

@@ -37,10 +37,9 @@ from PIL import Image
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
-from jaxdist import Workers
+from jaxdist import Workers, cli
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import Dataset, Loader, Sampler, image_folder, shards
 from jaxdist.data.ahead import Ahead, Processes, import_grain
 from jaxdist.data.images import Fit, crop_box

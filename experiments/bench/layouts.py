@@ -13,8 +13,8 @@ import jax
 from rich.console import Console
 from rich.table import Table
 
-from experiments.arguments import POSITIVE
 from experiments.bench import common
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.workers import Workers, force_host_devices
 
 

@@ -20,9 +20,9 @@ from jax.flatten_util import ravel_pytree
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
+from jaxdist import cli
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits
 from jaxdist.flatness import Oracle, asam_value_and_grad, lpf_value_and_grad, sam_value_and_grad
 from jaxdist.flatness.threefry import unrolled

@@ -16,11 +16,10 @@ import functools
 import jax
 import optax
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.machines import MACHINES, RULES, Machine
-from jaxdist import rules
+from jaxdist import cli, rules
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.config import Mesh, build
 from jaxdist.preflight.programs import compile_step
 from jaxdist.training import Run

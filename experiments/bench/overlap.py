@@ -30,12 +30,11 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE, at_least
 from experiments.bench import common, processes
 from experiments.bench.rounds import FOREVER, Driven
 from experiments.bench.slow_link import End, slow_link
-from jaxdist import Workers, collectives, rules
+from jaxdist import Workers, cli, collectives, rules
+from jaxdist.cli.arguments import POSITIVE, at_least
 from jaxdist.data import digits, shards
 from jaxdist.launch.children import ending
 from jaxdist.models import MODELS

@@ -21,10 +21,9 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE, at_least
 from experiments.bench import common
-from jaxdist import Workers, rules
+from jaxdist import Workers, cli, rules
+from jaxdist.cli.arguments import POSITIVE, at_least
 from jaxdist.data import digits, shards
 from jaxdist.models import MODELS
 from jaxdist.tasks import classification

@@ -10,8 +10,8 @@ import argparse
 from rich.console import Console
 from rich.table import Table
 
-from experiments.arguments import POSITIVE
 from experiments.bench import by_hand, common
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.workers import force_host_devices
 
 NEVER = 1_000_000

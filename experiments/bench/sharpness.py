@@ -34,11 +34,10 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.torch_hessian import TorchHessian
-from jaxdist import sharpness
+from jaxdist import cli, sharpness
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import Dataset, digits, normalize
 from jaxdist.losses import cross_entropy
 from jaxdist.models import Model, resnet20

@@ -14,16 +14,17 @@ import time
 from rich.console import Console
 from rich.table import Table
 
-from experiments.arguments import POSITIVE
 from experiments.bench import common
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.launch.children import Children
 
 SIDES = {
     "import jax, flax, optax": "import jax, optax; from flax import nnx",
     "import jaxdist": "import jaxdist",
     "first step of the main job": """
-from experiments import cli, configs
-config = configs.load("digits_mgrawa")
+from jaxdist import cli
+from jaxdist import recipes
+config = recipes.load("digits_mgrawa")
 cli.start(config.workers)
 from jaxdist.config import build
 from experiments.bench.common import Stepper

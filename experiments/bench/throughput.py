@@ -19,12 +19,11 @@ import optax
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.by_hand import ByHand
 from experiments.bench.torch_workers import TorchSide
-from jaxdist import rules
+from jaxdist import cli, rules
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.workers import force_host_devices
 
 RULE = {"period": common.PERIOD, "strength": 0.5, "prox": 0.01, "decay": 0.85}

@@ -25,11 +25,10 @@ import numpy as np
 from rich.console import Console
 from rich.table import Table
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.bench import common
 from experiments.bench.torch_vision import PACKAGES, TorchVision, drawn
-from jaxdist import adversarial, explain, stacked
+from jaxdist import adversarial, cli, explain, stacked
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits, shard_batch
 from jaxdist.models import cnn
 from jaxdist.tasks import classification

@@ -16,11 +16,10 @@ from pathlib import Path
 
 import numpy as np
 
-from experiments import cli
 from experiments.claims.evidence import EVIDENCE
 from experiments.claims.page import FOUND, PAGE, page
-from experiments.configs.recipes import FASHION_MNIST
-from jaxdist import files
+from jaxdist import cli, files
+from jaxdist.recipes.base import FASHION_MNIST
 from jaxdist.training import record
 
 

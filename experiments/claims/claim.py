@@ -7,7 +7,7 @@ from typing import NamedTuple
 import numpy as np
 from scipy import stats
 
-from experiments.seeds import spread
+from jaxdist.reporting.seeds import spread
 
 Numbers = Mapping[str, Mapping[str, Sequence[float]]]
 """What a study found: by row and measure a value for each seed."""

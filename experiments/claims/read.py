@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 
 from experiments.claims.claim import Numbers
-from experiments.robustness import PARTS
 from experiments.studies.continual import cone as study
 from experiments.studies.continual import features
 from experiments.studies.logistic.report import LEAST
 from experiments.studies.noise import run as noise
+from jaxdist.cli.robustness import PARTS
 from jaxdist.continual import metrics
 from jaxdist.training.metrics import read as read_lines
 

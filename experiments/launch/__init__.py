@@ -1,4 +1,1 @@
-"""Starts the processes of one JAX program: `python -m experiments.launch`, and scripts around it.
-
-`tpu_pod.sh`, `slurm.sbatch` and `jobset.yaml` start the same command on many machines.
-"""
+"""`python -m experiments.launch` is `jaxdist launch`; the links here lead to its templates."""

@@ -265,7 +265,7 @@ def _read_start(path: str, which: str) -> Portable:
         if jax.process_count() > 1:
             raise ValueError(
                 "a run cannot be opened by several processes: allowed is a file, which "
-                "experiments.export makes of it"
+                "jaxdist export makes of it"
             )
         return load(path).portable(which, **origin)
     except ValueError as error:

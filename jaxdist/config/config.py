@@ -149,7 +149,7 @@ class Config:
     None: after all steps."""
     start: str | None = None
     """Begin from given parameters: the folder of a run, a file (.npz, .safetensors) that
-    experiments.export wrote, or a published ResNet, as hf://timm/resnet18.a1_in1k or the folder of
+    jaxdist export wrote, or a published ResNet, as hf://timm/resnet18.a1_in1k or the folder of
     one. It is read at step 0 only."""
     start_from: str = "mean"
     """The model of a run to begin from: mean, center, or a worker's number."""

@@ -32,7 +32,7 @@ def none(dataset: Dataset) -> Dataset:
 
 
 def file(dataset: Dataset, *, path: str) -> Dataset:
-    """Soft labels in a file, as `experiments.teacher --out` writes it.
+    """Soft labels in a file, as `jaxdist teacher --out` writes it.
 
     Args:
         dataset: the data.

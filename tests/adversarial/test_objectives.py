@@ -9,8 +9,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from experiments import train
 from jaxdist.adversarial import OBJECTIVES, objectives
+from jaxdist.cli import train
 from jaxdist.config import component
 from jaxdist.data import Dataset, TreeSource
 from jaxdist.flatness import lpf_value_and_grad

@@ -5,7 +5,7 @@ import json
 import numpy as np
 import pytest
 
-from experiments import report, sharpness, sweep, train
+from jaxdist.cli import report, sharpness, sweep, train
 from jaxdist.config import SLOTS, own
 from tests.experiments.test_train import fails
 
@@ -172,7 +172,7 @@ def test_a_config_file_may_register(fresh, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("jaxdist.config.build", lambda config: built.append(config) or 1 / 0)
     file = tmp_path / "mine.py"
     body = "import dataclasses\nfrom jaxdist.config import component\n"
-    base = "from experiments.configs.recipes import digits\n"
+    base = "from jaxdist.recipes.base import digits\n"
     file.write_text(PARTS + body + base + "config = digits('my_rule', period=3)\n")
     with pytest.raises(ZeroDivisionError):
         train.main(["--config", str(file), "--workdir", str(tmp_path / "a"), "--rule.period", "7"])

@@ -10,9 +10,11 @@ import numpy as np
 import optax
 import pytest
 
-from experiments import comparison, configs, sweep
+from jaxdist import recipes
+from jaxdist.cli import sweep
 from jaxdist.config import Clock, Config, build, from_plain, paced
 from jaxdist.config.optimizers import by_step
+from jaxdist.reporting import comparison
 from jaxdist.training.advance import make_advance
 from jaxdist.training.due import traffic_of
 from jaxdist.training.ways import EveryStep
@@ -21,7 +23,7 @@ SLOW = Clock(step_seconds=1.0, stragglers=((7, 3.0),), latency=0.5)
 
 
 def config(rule_name: str, clock: Clock = SLOW, rule: dict | None = None, **options) -> Config:
-    loaded = configs.load("digits", rule_name)
+    loaded = recipes.load("digits", rule_name)
     changed = dataclasses.replace(loaded.rule, **rule or {})
     return dataclasses.replace(loaded, rule=changed, clock=clock, **{"steps": 16} | options)
 

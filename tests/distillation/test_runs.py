@@ -10,8 +10,8 @@ import time
 import numpy as np
 import pytest
 
-from experiments import coordinator, distill, teacher, train
 from jaxdist import load
+from jaxdist.cli import coordinator, distill, teacher, train
 from jaxdist.distillation import Coordinator, ask, connect
 from tests.experiments.test_train import fails
 from tests.launch.test_launch import LAUNCH, ROOT

@@ -5,8 +5,8 @@ import csv
 import pytest
 from PIL import Image
 
-from experiments import clients
 from jaxdist import pictures
+from jaxdist.cli import clients
 from jaxdist.data import digits
 from jaxdist.federated import class_counts, divide
 

@@ -8,16 +8,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from experiments import configs as all_configs
-from experiments import flags, report, sharpness, sweep, train
-from experiments.launch.__main__ import main as launch
 from experiments.studies.asynchronous import run as asynchronous
 from experiments.studies.bad_workers import run as bad_workers
 from experiments.studies.fedhisyn import run as fedhisyn
 from experiments.studies.generalization import run as generalization
 from experiments.studies.logistic import run as logistic
 from experiments.studies.sample_complexity import run as sample_complexity
+from jaxdist import recipes
 from jaxdist.checks import local_path
+from jaxdist.cli import flags, report, sharpness, sweep, train
+from jaxdist.cli.launch import main as launch
 from jaxdist.data import npz
 from tests.experiments.test_train import fails
 
@@ -86,7 +86,7 @@ def test_wrong_flags_are_named(capsys, tmp_path, words, answer):
 
 def test_every_config_has_its_flags_counted_as_tyro_reads_them():
     """Flags on or off, those of one value, and those of several."""
-    counted = flags.counts(type(config := all_configs.load("digits", "lsgd")), config)
+    counted = flags.counts(type(config := recipes.load("digits", "lsgd")), config)
     assert {counted[name] for name in ("tensorboard", "augment.flip")} == {0}
     single = ("seed", "steps", "rule.period", "rule.groups", "batch_norm", "clock.network")
     assert {counted[name] for name in single} == {1}
@@ -144,7 +144,7 @@ def test_home_is_expanded(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert local_path("workdir", "~/run") == tmp_path / "run"
     (tmp_path / "mine.py").write_text(
-        "from experiments.configs.recipes import digits\nconfig = digits('sgp')\n"
+        "from jaxdist.recipes.base import digits\nconfig = digits('sgp')\n"
     )
     folders = []
     monkeypatch.setattr("jaxdist.training.train", lambda run, *_, **__: folders.append(_) or 1 / 0)

@@ -5,7 +5,8 @@ import json
 import numpy as np
 import pytest
 
-from experiments import digits_table, train
+from experiments.studies.digits import table as digits_table
+from jaxdist.cli import train
 from jaxdist.rules import RULES
 
 NUMBERS = json.loads(digits_table.NUMBERS.read_text())

@@ -7,11 +7,12 @@ import json
 import numpy as np
 import pytest
 
-from experiments import configs, trials
 from experiments.studies.asynchronous import run as asynchronous
+from experiments.studies.common import trials
 from experiments.studies.fedcurv import run as fedcurv
 from experiments.studies.fedda import run as fedda
 from experiments.studies.fedhisyn import run as fedhisyn
+from jaxdist import recipes
 from jaxdist.config import Clock, build, component
 
 
@@ -109,7 +110,7 @@ def test_fedda_compares_each_algorithm_at_its_best_rate(untrained, tmp_path):
     [("federated_digits", lambda run: run.way.parts), ("digits", lambda run: run.shards)],
 )
 def test_validation_data_are_a_tenth_of_what_each_client_or_worker_has(name, parts_of):
-    run = build(configs.load(name))
+    run = build(recipes.load(name))
     held = trials.validated(run)
     for part, rest in zip(parts_of(run), parts_of(held), strict=True):
         assert len(part) - len(rest) == -(-len(part) // 10)

@@ -9,8 +9,9 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from PIL import Image
 
-from experiments import comparison, panels, report, seeds
 from jaxdist import pictures
+from jaxdist.cli import report
+from jaxdist.reporting import comparison, panels, seeds
 from jaxdist.tasks import ACCURACY
 from jaxdist.training import plots
 from tests.experiments.test_report import lines_of, make

@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from experiments import arguments, fitting
+from experiments.studies.common import fitting
+from jaxdist.cli import arguments
 from tests.data.photos import write_photos
 from tests.experiments.test_train import fails
 

@@ -5,9 +5,9 @@ import json
 import numpy as np
 import pytest
 
-from experiments import labelling
 from experiments.studies.active import data
 from experiments.studies.active import run as study
+from experiments.studies.common import labelling
 from experiments.studies.poal import run as poal
 
 LITTLE = "--steps 20 --rounds 2 --batch 10 --seeds 0 1 --model mlp(widths=())"

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from experiments import masks
+from experiments.studies.common import masks
 from experiments.studies.pseudo_labels import run
 
 RNG = np.random.default_rng(0)

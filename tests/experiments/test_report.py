@@ -9,8 +9,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from experiments import report, report_page
-from experiments.report_page import Curve
+from jaxdist.cli import report
+from jaxdist.reporting import page as report_page
+from jaxdist.reporting.page import Curve
 
 VOID = {"meta", "img"}
 EVIL = ["<script>alert(1)</script>", '"><img src=x onerror=alert(1)>', "' onload='alert(1)", "&lt;"]

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from experiments import robustness
 from experiments.studies.robustness import run as study
+from jaxdist.cli import robustness
 from tests.experiments.test_train import fails
 
 

@@ -8,8 +8,8 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import sharpness, train
 from jaxdist import stacked
+from jaxdist.cli import sharpness, train
 from jaxdist.config import load
 from jaxdist.losses import cross_entropy
 from jaxdist.sharpness import MEASURES as ALL

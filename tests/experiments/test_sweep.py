@@ -4,12 +4,13 @@ import json
 
 import pytest
 
-from experiments import comparison, sweep
+from jaxdist.cli import sweep
+from jaxdist.reporting import comparison
 from jaxdist.tasks import ACCURACY
 from jaxdist.training import targets
 from tests.experiments.test_train import fails
 
-CONFIG = "from experiments.configs.recipes import digits\nconfig = digits('{}')\n"
+CONFIG = "from jaxdist.recipes.base import digits\nconfig = digits('{}')\n"
 
 
 @pytest.fixture

@@ -11,22 +11,23 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from experiments import cli, comparison, configs, sweep, train
-from jaxdist import stacked, topology
+from jaxdist import cli, recipes, stacked, topology
+from jaxdist.cli import sweep, train
 from jaxdist.config import SLOTS, Config, Mesh, build, component, from_plain
 from jaxdist.models import Model
+from jaxdist.reporting import comparison
 from jaxdist.rules import RULES
 from jaxdist.tasks import ACCURACY
 from jaxdist.training import loop, state
 from jaxdist.training.step import make_step
 from tests.models.shallow import shallow
 
-NAMES = list(configs.available())
-STUDENTS = [name for name in NAMES if configs.load(name).teacher.factory != "none"]
-WITH_RULES = [name for name in NAMES if hasattr(configs._module(name), "rules")]
+NAMES = list(recipes.available())
+STUDENTS = [name for name in NAMES if recipes.load(name).teacher.factory != "none"]
+WITH_RULES = [name for name in NAMES if hasattr(recipes._module(name), "rules")]
 DATA = [name for name in WITH_RULES if name not in STUDENTS]
 """The configurations of a data set, for any rule; students have the rules of their data's."""
-SKEWED = [name for name in NAMES if "\nSkewed:" in configs._module(name).__doc__]
+SKEWED = [name for name in NAMES if "\nSkewed:" in recipes._module(name).__doc__]
 IMAGES = {
     "mnist": {"size": 28},
     "cifar10": {"size": 32, "channels": 3},
@@ -108,12 +109,12 @@ def trained(monkeypatch):
 def test_the_configurations_of_a_data_set():
     of_images = {"digits", "mnist", "fashion_mnist", "cifar10", "cifar10_decentralized"}
     assert {*DATA} == of_images | {"cifar100", "imagenet", "transformer", "gpt2"}
-    assert configs._module("distill_digits").rules == configs._module("digits").rules
+    assert recipes._module("distill_digits").rules == recipes._module("digits").rules
     for name in WITH_RULES:
-        rules = configs._module(name).rules
+        rules = recipes._module(name).rules
         assert {*rules} <= {*RULES}
-        own = configs.load(name)
-        assert configs.load(name, own.rule.factory) == own
+        own = recipes.load(name)
+        assert recipes.load(name, own.rule.factory) == own
 
 
 @pytest.mark.slow
@@ -121,32 +122,32 @@ def test_the_configurations_of_a_data_set():
 @pytest.mark.parametrize("name", DATA)
 def test_any_rule_goes_with_any_data_set(built, name, rule):
     """Its options fit the workers, and its state the model."""
-    config = configs.load(name, rule)
+    config = recipes.load(name, rule)
     assert config.rule.factory == rule
     state.abstract(built(stand_in(config)))
 
 
 def test_what_is_written_behind_a_rule_goes_before_its_values_for_the_data():
-    config = configs.load("digits", "lasgd(delay=2)")
+    config = recipes.load("digits", "lasgd(delay=2)")
     assert (config.rule.delay, config.rule.period) == (2, 8)
 
 
 def test_a_rule_with_a_momentum_of_its_own_has_no_other():
-    momentum = {rule: configs.load("cifar10", rule).optimizer.momentum for rule in RULES}
+    momentum = {rule: recipes.load("cifar10", rule).optimizer.momentum for rule in RULES}
     assert [rule for rule in RULES if momentum[rule] == 0] == ["eamsgd"]
-    assert configs.load("cifar10", "eamsgd").optimizer.weight_decay == 1e-4
+    assert recipes.load("cifar10", "eamsgd").optimizer.weight_decay == 1e-4
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_docstring_tells_command_hardware_time_and_result(name):
-    doc = configs._module(name).__doc__
+    doc = recipes._module(name).__doc__
     assert f"--config {name} " in doc
     assert all(f"\n{label}:" in doc for label in ("Command", "Hardware", "Time", "Expected"))
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_config_survives_json(name):
-    config = configs.load(name)
+    config = recipes.load(name)
     assert from_plain(json.loads(json.dumps(config.plain()))) == config
 
 
@@ -165,13 +166,13 @@ def traced(run):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_config_builds_and_its_step_traces(built, name):
-    traced(built(stand_in(configs.load(name))))
+    traced(built(stand_in(recipes.load(name))))
 
 
 def test_data_sets_say_how_shards_are_skewed():
     assert {*SKEWED} == {"digits", "mnist", "fashion_mnist", "cifar10", "cifar10_decentralized"}
     for name in SKEWED:
-        lines = re.search(r"\nSkewed:(.*?)\nHardware:", configs._module(name).__doc__, re.DOTALL)
+        lines = re.search(r"\nSkewed:(.*?)\nHardware:", recipes._module(name).__doc__, re.DOTALL)
         *_, command, config, rule, dpsgd, _, _, flag, part = shlex.split(lines[1])
         words = ("--config", name, "--rule", "dpsgd", "--with")
         assert (command, config, rule, dpsgd, flag) == words
@@ -186,13 +187,13 @@ def test_data_sets_say_how_shards_are_skewed():
 @pytest.mark.parametrize(
     ("name", "rule"),
     [
-        *[(name, None) for name in NAMES if "al_dsgd(" in str(configs.load(name))],
+        *[(name, None) for name in NAMES if "al_dsgd(" in str(recipes.load(name))],
         *[("cifar10_decentralized", rule) for rule in ("dpsgd", "matcha", "gossip_pga", "choco")],
         *[("digits", rule) for rule in ("al_dsgd", "matcha")],
     ],
 )
 def test_al_dsgd_graphs_of_the_configs_are_connected(name, rule):
-    options = configs.load(name, rule).rule.options()
+    options = recipes.load(name, rule).rule.options()
     graphs = topology.make(options.get("topology", options.get("topologies")), 8)
     assert all(nx.is_connected(graph.graph) for graph in graphs)
     assert len(graphs) == (2 if "topologies" in options else 1)
@@ -209,8 +210,8 @@ def test_digits_train_with(rule, tmp_path, capsys, request):
     summary = json.loads((tmp_path / "summary.json").read_text())
     assert summary["steps"] == 3
     assert 0 <= summary["test_accuracy"] <= 1
-    config = configs.load(str(tmp_path / "config.json"))
-    assert config == dataclasses.replace(configs.load("digits", rule), steps=3)
+    config = recipes.load(str(tmp_path / "config.json"))
+    assert config == dataclasses.replace(recipes.load("digits", rule), steps=3)
     run = build(config)
     assert summary["bytes_sent_per_worker"] == loop.traffic_of(run).bytes_sent(0, 3)
     said = capsys.readouterr().out
@@ -408,7 +409,7 @@ def test_alpha_too_large_for_the_workers_is_named(capsys, tmp_path):
 def test_config_may_be_a_file_of_ones_own(trained, capsys, tmp_path):
     file = tmp_path / "mine.py"
     file.write_text(
-        "from experiments.configs.recipes import digits\nconfig = digits('mgrawa', period=5)\n"
+        "from jaxdist.recipes.base import digits\nconfig = digits('mgrawa', period=5)\n"
     )
     fails(capsys, train.main, "--config", file, "--workdir", tmp_path, "--rule.strength", "1")
     assert trained[0].description["rule"]["period"] == 5
@@ -429,7 +430,7 @@ def test_help_names_every_flag_with_its_meaning(capsys):
     ):
         assert flag in said
     assert "steps from one sync to the next" in said
-    config = configs.load("digits_mgrawa")
+    config = recipes.load("digits_mgrawa")
     assert all(
         f"{getattr(config, slot).factory}:" in said
         for slot in SLOTS
@@ -476,7 +477,7 @@ def test_component_rejects_what_does_not_exist():
     with pytest.raises(ValueError, match="cannot be written to JSON"):
         component("rule", "mgrawa", layer_axis=len).plain()
     with pytest.raises(ValueError, match="did you mean 'seed'"):
-        from_plain(configs.load("digits_mgrawa").plain() | {"sed": 1})
+        from_plain(recipes.load("digits_mgrawa").plain() | {"sed": 1})
 
 
 @pytest.mark.parametrize("name", list(SLOTS["schedule"]))
@@ -578,7 +579,7 @@ def test_sweep_expands_patterns_and_names_wrong_configs(capsys, tmp_path):
 
 @pytest.mark.slow
 def test_bytes_budget_gives_the_shortest_period_that_keeps_to_it():
-    config = dataclasses.replace(configs.load("digits_mgrawa"), steps=60)
+    config = dataclasses.replace(recipes.load("digits_mgrawa"), steps=60)
     sent = lambda period: loop.traffic_of(
         build(dataclasses.replace(config, rule=dataclasses.replace(config.rule, period=period)))
     ).bytes_sent(0, 60)
@@ -587,11 +588,11 @@ def test_bytes_budget_gives_the_shortest_period_that_keeps_to_it():
     with pytest.raises(ValueError, match="sends at least"):
         sweep.within(config, budget=10)
     with pytest.raises(ValueError, match="no period"):
-        sweep.within(configs.load("digits", "average_gradients"), budget=1e9)
+        sweep.within(recipes.load("digits", "average_gradients"), budget=1e9)
 
 
 @pytest.mark.slow
 def test_fsdp_splits_each_worker(tmp_path):
-    run = build(dataclasses.replace(configs.load("digits_mgrawa"), workers=4, mesh=Mesh(2)))
+    run = build(dataclasses.replace(recipes.load("digits_mgrawa"), workers=4, mesh=Mesh(2)))
     assert dict(run.workers.mesh.shape) == {"worker": 4, "fsdp": 2}
     assert stacked.worker(state.create(run).params, 0)

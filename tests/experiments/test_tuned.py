@@ -9,14 +9,13 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import configs
+from experiments.studies.common.trainings import make_learn
 from experiments.studies.noise import run as noise
 from experiments.studies.symmetry import run as symmetry
 from experiments.studies.tuned import clock, flatness, trials, weights
 from experiments.studies.tuned import run as tuned
 from experiments.studies.tuned.grids import GRIDS
-from experiments.trainings import make_learn
-from jaxdist import topology
+from jaxdist import recipes, topology
 from jaxdist.config import Clock, build
 from jaxdist.training import load, train
 
@@ -130,7 +129,7 @@ def test_measures_are_judged_by_the_order_of_noise_and_errors():
     [("small_digits", "mgrawa(period=4, norm_source='probe')"), ("small_digits_alone", None)],
 )
 def test_a_training_is_that_of_an_ordinary_run(name, rule, tmp_path):
-    config = configs.load(name, rule)
+    config = recipes.load(name, rule)
     config = dataclasses.replace(config, steps=20, eval_every=0, checkpoint_every=0)
     run = build(dataclasses.replace(config, seed=3))
     learn = make_learn(build(config), config)  # of another seed
@@ -141,7 +140,7 @@ def test_a_training_is_that_of_an_ordinary_run(name, rule, tmp_path):
 
 
 def test_other_ways_to_advance_are_refused():
-    config = dataclasses.replace(configs.load("small_digits"), round_steps=8)
+    config = dataclasses.replace(recipes.load("small_digits"), round_steps=8)
     with pytest.raises(ValueError, match=r"way=Rounds\(steps=8\).*: allowed are EveryStep\(\)"):
         make_learn(build(config), config)
 

@@ -7,8 +7,8 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import cli, configs, sweep, train
-from jaxdist import data
+from jaxdist import cli, data, recipes
+from jaxdist.cli import sweep, train
 from jaxdist.config import Clock, build, component, from_plain
 from jaxdist.federated import ALGORITHMS
 
@@ -55,7 +55,7 @@ def test_the_algorithm_and_its_options(trained, capsys, tmp_path):
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_any_algorithm_goes_with_the_configuration(algorithm):
     """On a virtual clock, which some go by."""
-    config = configs.load("federated_digits", algorithm=algorithm)
+    config = recipes.load("federated_digits", algorithm=algorithm)
     config = dataclasses.replace(config, clock=Clock(step_seconds=1.0))
     run = build(config)
     assert run.way.algorithm.client is not None
@@ -63,10 +63,10 @@ def test_any_algorithm_goes_with_the_configuration(algorithm):
 
 
 def test_an_algorithm_goes_with_other_configurations_and_is_in_none_without():
-    config = configs.load("digits", algorithm="fedavg")
+    config = recipes.load("digits", algorithm="fedavg")
     assert build(config)
-    assert configs.load("digits", algorithm="none") == configs.load("digits")
-    assert {"algorithm", "federated", "partition"} & {*configs.load("digits").plain()} == set()
+    assert recipes.load("digits", algorithm="none") == recipes.load("digits")
+    assert {"algorithm", "federated", "partition"} & {*recipes.load("digits").plain()} == set()
 
 
 @pytest.mark.slow
@@ -133,7 +133,7 @@ def test_clients_learn_of_a_teacher(tmp_path):
     """Whose soft labels are in a file: each example comes with its own."""
     logits = np.random.default_rng(0).normal(size=(len(data.digits().train), 10))
     np.save(tmp_path / "labels.npy", logits)
-    config = configs.load("distill_digits", algorithm="fedavg")
+    config = recipes.load("distill_digits", algorithm="fedavg")
     teacher = component("teacher", "file", path=str(tmp_path / "labels.npy"))
     run = build(dataclasses.replace(config, teacher=teacher, workers=1))
     soft = run.dataset.train[np.array([7])][2]["log_probs"].astype(np.float32)

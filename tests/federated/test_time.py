@@ -5,8 +5,7 @@ import dataclasses
 import numpy as np
 import pytest
 
-from experiments import configs
-from jaxdist import federated
+from jaxdist import federated, recipes
 from jaxdist.config import Clock, build
 from tests.federated.problems import federated_run
 
@@ -15,7 +14,7 @@ D = 4 * 5 + 5 + 5 * 3 + 3
 
 
 def clocked(algorithm="fedavg", **clock):
-    config = configs.load("federated_digits", algorithm=algorithm)
+    config = recipes.load("federated_digits", algorithm=algorithm)
     return build(dataclasses.replace(config, clock=Clock(**clock)))
 
 

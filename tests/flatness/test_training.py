@@ -8,8 +8,7 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import configs
-from jaxdist import rules
+from jaxdist import recipes, rules
 from jaxdist.config import build, from_plain, read_component
 from jaxdist.flatness import lpf_value_and_grad, sam_value_and_grad
 from tests.training.ways import advanced, linear_run
@@ -63,7 +62,7 @@ def test_noise_of_each_worker_or_shared():
 def test_from_the_command_line():
     parts = ["gradient=lpf(gamma=0.01, num_samples=4)", "loss=output_regularized(coef=0.2)"]
     config = dataclasses.replace(
-        configs.load("digits_mgrawa"), **dict(map(read_component, parts)), label_noise=0.25
+        recipes.load("digits_mgrawa"), **dict(map(read_component, parts)), label_noise=0.25
     )
     assert not hasattr(config.gradient, "has_aux")
     assert from_plain(config.plain()) == config
@@ -99,7 +98,7 @@ def test_from_the_command_line():
 def test_bad_input(part, said):
     def begin():
         config = dataclasses.replace(
-            configs.load("digits_mgrawa"), **dict([read_component(part)]), steps=1
+            recipes.load("digits_mgrawa"), **dict([read_component(part)]), steps=1
         )
         advanced(build(config))
 
@@ -109,14 +108,14 @@ def test_bad_input(part, said):
 
 def test_label_noise_out_of_range():
     with pytest.raises(ValueError, match="rate"):
-        build(dataclasses.replace(configs.load("digits_mgrawa"), label_noise=1.5))
+        build(dataclasses.replace(recipes.load("digits_mgrawa"), label_noise=1.5))
 
 
 @pytest.mark.slow
 def test_workers_drop_their_rate_as_one():
     """Any two angles differ by less than 180: with snapshots at 2, 13, 24, ..., drops at 35, 46."""
     chosen = read_component("drop=autodrop(theta=180.0, theta_max=180.0, extra_epochs=1, rho=0.5)")
-    config = dataclasses.replace(configs.load("digits_mgrawa"), **dict([chosen]), steps=46)
+    config = dataclasses.replace(recipes.load("digits_mgrawa"), **dict([chosen]), steps=46)
     assert from_plain(config.plain()) == config
     run = build(config)
     assert run.sampler.steps_per_epoch == 11

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from experiments.launch.__main__ import main
+from jaxdist.cli.launch import main
 
 ROOT = Path(__file__).parents[2]
 LAUNCH = [sys.executable, "-m", "experiments.launch"]

@@ -7,13 +7,14 @@ import jax
 import numpy as np
 import pytest
 
-from experiments import configs, preflight_tables
-from experiments import preflight as command
+from jaxdist import recipes
+from jaxdist.cli import preflight as command
 from jaxdist.clock import Link
 from jaxdist.config import Mesh, build
 from jaxdist.preflight import CHIPS, Memory, Program, Target, estimate, preflight, target
 from jaxdist.preflight.hlo import Sending
 from jaxdist.preflight.programs import bytes_on_a_chip, compile_step, moments
+from jaxdist.reporting import preflight as preflight_tables
 from jaxdist.traffic import Collective
 from jaxdist.training.due import traffic_of
 from jaxdist.training.state import abstract
@@ -223,7 +224,7 @@ def test_without_the_compiler_it_is_said_what_to_install(monkeypatch):
 
 
 def test_a_config_is_placed_on_all_chips():
-    config = configs.load("digits", "mgrawa")
+    config = recipes.load("digits", "mgrawa")
     assert command._placed(config, 16, asked=False).workers == 16
     halved = dataclasses.replace(config, mesh=Mesh(fsdp=2))
     assert command._placed(halved, 16, asked=False).workers == 8

@@ -11,8 +11,7 @@ import optax
 import pytest
 from jax.sharding import PartitionSpec as P
 
-from experiments import configs
-from jaxdist import Workers, rules, traffic
+from jaxdist import Workers, recipes, rules, traffic
 from jaxdist.config import build
 from jaxdist.rules.sharded import share_axis
 from jaxdist.steps import at_step
@@ -205,7 +204,7 @@ def test_another_number_of_workers_is_refused():
 
 @pytest.mark.parametrize("other", ["base_workers", "revive_every"])
 def test_runs_that_make_states_of_others_are_refused(other):
-    config = configs.load("digits", "diloco(shard_state=8)")
+    config = recipes.load("digits", "diloco(shard_state=8)")
 
     with pytest.raises(ValueError, match=r"rule.shard_state=8.*allowed is None"):
         build(dataclasses.replace(config, **{other: 8}))

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from sklearn.metrics import accuracy_score, f1_score
 
-from experiments import teacher, train
 from jaxdist import losses
+from jaxdist.cli import teacher, train
 from jaxdist.data import Dataset, TreeSource, faces
 from jaxdist.tasks import TASKS
 from tests.oracles import multitask as oracle

@@ -10,7 +10,8 @@ import pytest
 from flax import nnx
 from sklearn.metrics import accuracy_score, f1_score, hamming_loss, log_loss
 
-from experiments import cli, train
+from jaxdist import cli
+from jaxdist.cli import train
 from jaxdist.config import build
 from jaxdist.data import Dataset, TreeSource, digit_attributes, digits
 from jaxdist.losses import LOSSES

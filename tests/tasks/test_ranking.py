@@ -5,7 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from experiments import train
+from jaxdist.cli import train
 from jaxdist.data import Dataset, TreeSource
 from jaxdist.models import Model
 from jaxdist.tasks import TASKS

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from sklearn.metrics import jaccard_score
 
-from experiments import train
 from jaxdist import losses
+from jaxdist.cli import train
 from jaxdist.data import Dataset, TreeSource, scenes
 from jaxdist.models import unet
 from jaxdist.tasks import TASKS

@@ -10,8 +10,8 @@ import optax
 import pytest
 from sklearn.metrics import mean_absolute_error, r2_score, top_k_accuracy_score
 
-from experiments import report, sharpness, sweep, train
 from jaxdist import Workers, rules
+from jaxdist.cli import report, sharpness, sweep, train
 from jaxdist.config import SLOTS
 from jaxdist.data import Dataset, Loader, TreeSource, diabetes, shards
 from jaxdist.models import MODELS, Model

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from experiments.train import main
+from jaxdist.cli.train import main
 from jaxdist.training import SaveError, loop, metrics, train
 from jaxdist.training.checkpoint import Checkpoints
 from jaxdist.training.saving import reason
@@ -219,7 +219,7 @@ jax.config.update("jax_num_cpu_devices", 4)
 jax.config.update("jax_numpy_rank_promotion", "raise")
 from jaxdist.training import multihost
 multihost.initialize()
-from experiments import cli
+from jaxdist import cli
 from tests.training.ways import linear
 from tests.training.tiny_runs import tiny_run
 from jaxdist.training import train
@@ -249,7 +249,7 @@ def command(workdir):
 TRAIN = """
 import resource, sys
 import jax
-from experiments.train import main
+from jaxdist.cli.train import main
 jax.config.update("jax_enable_compilation_cache", False)  # which has no room either
 resource.setrlimit(resource.RLIMIT_FSIZE, (20_000, 20_000))
 main(sys.argv[1:])

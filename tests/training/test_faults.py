@@ -9,8 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from experiments import cli
-from jaxdist import rules, stacked
+from jaxdist import cli, rules, stacked
 from jaxdist.training import LostProcessError, PreemptedError, faults, loop, train
 from jaxdist.training.faults import StopSignal
 from jaxdist.training.resize import make_revive
@@ -24,7 +23,7 @@ STEPS = 100_000
 
 TRAIN = f"""
 import sys
-from experiments.train import main
+from jaxdist.cli.train import main
 main(["--config", "digits_mgrawa", "--workers", "2", "--steps", "{STEPS}", "--eval_every", "0",
       "--checkpoint_every", "0", "--no-progress", "--workdir", sys.argv[1]])
 """

@@ -149,7 +149,7 @@ import sys
 import tests.conftest
 from jaxdist.training import multihost
 multihost.initialize()
-from experiments import cli
+from jaxdist import cli
 from tests.training.test_resume import full_run, train
 with cli.clean_errors(traceback=False):
     train(full_run(num=16, devices=16), sys.argv[1], progress=False)

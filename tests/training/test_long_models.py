@@ -13,8 +13,7 @@ import numpy as np
 import optax
 import pytest
 
-from experiments import configs
-from jaxdist import Workers, rules, stacked
+from jaxdist import Workers, recipes, rules, stacked
 from jaxdist.config import build, component, from_plain
 from jaxdist.data import Dataset, digit_sequences, shards
 from jaxdist.models import MODELS
@@ -211,7 +210,7 @@ def test_long_outputs_are_evaluated_in_parts(monkeypatch):
 
 
 def test_from_the_command_line():
-    config = configs.load("gpt2")
+    config = recipes.load("gpt2")
     assert config.precision == "bf16"
     assert from_plain(config.plain()) == config
     plain = dataclasses.replace(config, precision="float32")
@@ -231,7 +230,7 @@ def test_from_the_command_line():
 
 
 def test_a_model_that_computes_in_no_other_type_is_refused():
-    config = configs.load("digits", "mgrawa")
+    config = recipes.load("digits", "mgrawa")
     made = dataclasses.replace(config, precision="bf16")
     assert build(made, jax.devices()).task is not None
 

@@ -9,8 +9,7 @@ import numpy as np
 import optax
 import pytest
 
-from experiments import configs
-from jaxdist import Workers, rules, traffic
+from jaxdist import Workers, recipes, rules, traffic
 from jaxdist.config import build, from_plain, read_component
 from jaxdist.data import Loader, normalize
 from jaxdist.flatness import sam_value_and_grad
@@ -216,7 +215,7 @@ def test_goes_on_bit_for_bit(tmp_path):
 
 
 def test_from_the_command_line():
-    config = dataclasses.replace(configs.load("digits_mgrawa"), microbatches=4)
+    config = dataclasses.replace(recipes.load("digits_mgrawa"), microbatches=4)
     assert from_plain(config.plain()) == config
     assert build(config).microbatches == 4
     # An elastic run goes on with any number of workers: its batches are rounded to whole parts.
@@ -235,7 +234,7 @@ def test_from_the_command_line():
 )
 def test_batches_that_do_not_divide_are_refused(options, said):
     with pytest.raises(ValueError, match=said):
-        dataclasses.replace(configs.load("digits_mgrawa"), **options)
+        dataclasses.replace(recipes.load("digits_mgrawa"), **options)
     own = {name: value for name, value in options.items() if name != "base_workers"}
     with pytest.raises(ValueError, match=said):
         linear_run("mgrawa", {}, **own)
@@ -244,7 +243,7 @@ def test_batches_that_do_not_divide_are_refused(options, said):
 def test_samples_that_do_not_divide_a_part_are_refused():
     chosen = dict([read_component("gradient=lpf(num_samples=4)")])
     config = dataclasses.replace(
-        configs.load("digits_mgrawa"), **chosen, batch_size=16, microbatches=8, steps=1
+        recipes.load("digits_mgrawa"), **chosen, batch_size=16, microbatches=8, steps=1
     )
     with pytest.raises(ValueError, match="num_samples"):
         advanced(build(config))

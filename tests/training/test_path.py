@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from jax import lax
 
-from experiments import train
+from jaxdist.cli import train
 
 ROOT = Path(__file__).parents[2]
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import safetensors.numpy
 
-from experiments import train
+from jaxdist.cli import train
 from jaxdist.config import Config, build, component
 from jaxdist.models import MODELS
 from jaxdist.training import Start, portable

@@ -7,8 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from experiments import configs
-from jaxdist import Workers, rules, stacked
+from jaxdist import Workers, recipes, rules, stacked
 from jaxdist.config import Config, build
 from jaxdist.data import digits
 from jaxdist.training import metrics, plots, train
@@ -162,7 +161,7 @@ def test_only_elastic_runs_change_their_number(tmp_path):
 
 
 def config(**changes) -> Config:
-    return dataclasses.replace(configs.load("digits_mgrawa"), **changes)
+    return dataclasses.replace(recipes.load("digits_mgrawa"), **changes)
 
 
 def test_length_and_pace_stay_those_of_the_base_workers():

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 import jaxdist
-from experiments import export, sweep, train
 from jaxdist import stacked
+from jaxdist.cli import export, sweep, train
 from jaxdist.config import load
 from jaxdist.training import Start, create, make_evaluate, portable
 from jaxdist.training import train as train_run

@@ -9,8 +9,7 @@ import optax
 import pytest
 from jax.sharding import PartitionSpec as P
 
-from experiments import configs
-from jaxdist import Workers, rules, traffic
+from jaxdist import Workers, recipes, rules, traffic
 from jaxdist.config import Mesh, build
 from jaxdist.data import Loader, digit_sequences, shards
 from jaxdist.models import MODELS
@@ -81,7 +80,7 @@ def test_it_is_the_step_of_a_whole_worker():
 
 def test_from_a_configuration():
     """The matrices of a block, and the biases of the first ones; what is odd or small is whole."""
-    config = dataclasses.replace(configs.load("transformer"), workers=2, mesh=Mesh(tensor=2))
+    config = dataclasses.replace(recipes.load("transformer"), workers=2, mesh=Mesh(tensor=2))
     run = build(config, jax.devices()[:4])
     at = run.workers.shardings(abstract(run).params)
     spec = lambda *path: functools.reduce(lambda tree, name: tree[name], path, at).spec
@@ -93,7 +92,7 @@ def test_from_a_configuration():
 
 
 def test_a_model_that_does_not_say_how_is_refused():
-    config = dataclasses.replace(configs.load("digits"), workers=2, mesh=Mesh(tensor=2))
+    config = dataclasses.replace(recipes.load("digits"), workers=2, mesh=Mesh(tensor=2))
     with pytest.raises(ValueError, match=r"mesh.tensor=2: allowed is 1.*does not say"):
         build(config, jax.devices()[:4])
 

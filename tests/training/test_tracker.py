@@ -8,7 +8,7 @@ import types
 
 import pytest
 
-from experiments import train as command
+from jaxdist.cli import train as command
 from jaxdist.training import train
 from jaxdist.training.run import check_wandb
 from tests.training.tiny_runs import tiny_run

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 import numpy as np
 import optax
 
-from experiments import cli, labelling
 from experiments.studies.active.data import OWN
-from jaxdist import active
+from experiments.studies.common import labelling
+from jaxdist import active, cli
 from jaxdist.config import read_component
 from jaxdist.tasks import classification
 

@@ -13,8 +13,9 @@ from collections.abc import Sequence
 import jax
 import numpy as np
 
-from experiments import configs, fitting
-from experiments.trainings import make_learn
+from experiments.studies.common import fitting
+from experiments.studies.common.trainings import make_learn
+from jaxdist import recipes
 from jaxdist.config import build, component
 
 EPOCHS = 60
@@ -38,7 +39,7 @@ def measure(trial: fitting.Trial, row: str) -> dict[str, float]:
 @functools.cache
 def program():
     """The configuration, and what trains it."""
-    config = configs.load("small_digits_alone")
+    config = recipes.load("small_digits_alone")
     drop = component("schedule", "drops", at=(0.5,), factor=0.2)
     steps = EPOCHS * build(config).sampler.steps_per_epoch
     config = dataclasses.replace(config, schedule=drop, steps=steps)

@@ -14,12 +14,13 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from experiments import cli, trials
-from experiments.arguments import at_least
-from experiments.configs import recipes
-from experiments.seeds import Lines
+from experiments.studies.common import trials
+from jaxdist import cli
+from jaxdist.cli.arguments import at_least
 from jaxdist.config import Clock, Config, Federated, read_component
 from jaxdist.federated import Rounds
+from jaxdist.recipes import base
+from jaxdist.reporting.seeds import Lines
 from jaxdist.training import Run
 
 ALGORITHMS = {"FedAvg": "fedavg", "FedBuff": "fedbuff(size=10)"}
@@ -61,7 +62,7 @@ def configuration(name: str, uploads: int, clock: Clock) -> Config:
     """A run that ends when clients have sent so many models."""
     replies = {"FedBuff": SIZE}.get(name, COHORT)  # of a round
     return dataclasses.replace(
-        recipes.federated_fashion_mnist("fedavg"),
+        base.federated_fashion_mnist("fedavg"),
         **dict([read_component(f"algorithm={ALGORITHMS[name]}")]),
         federated=Federated(clients=100, cohort=COHORT),
         clock=clock,

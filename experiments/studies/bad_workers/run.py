@@ -11,8 +11,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from experiments import cli, configs
-from jaxdist import files
+from jaxdist import cli, files, recipes
 from jaxdist.config import build, read_component
 from jaxdist.training import metrics, train
 
@@ -51,7 +50,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     with cli.clean_errors(traceback=False):
         cli.check_seeds(args.seeds)
         chosen = {attack: dict([read_component(f"attack={attack}")]) for attack in args.attacks}
-        config = configs.load("digits", "local_sgd")
+        config = recipes.load("digits", "local_sgd")
         cli.start(config.devices)
         accuracies: dict[str, dict[str, list[float]]] = {}
         for attack, part in chosen.items():

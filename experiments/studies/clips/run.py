@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist.data import Dataset, clip_folder, clips
 from jaxdist.models import tsm
 from jaxdist.tasks import Task, classification

@@ -22,7 +22,7 @@ import jax.numpy as jnp
 import optax
 from jax import lax
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist.losses import center_pull, cross_entropy, uniform_mse
 from jaxdist.models import Model, mlp
 

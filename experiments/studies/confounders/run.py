@@ -19,7 +19,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from experiments.studies.confounders import iern
 from jaxdist.data import Dataset, Source, digits
 from jaxdist.data.faces import TINTS

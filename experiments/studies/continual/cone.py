@@ -20,10 +20,9 @@ import numpy as np
 from jax.flatten_util import ravel_pytree
 from scipy.linalg import eigh
 
-from experiments import cli
-from experiments.arguments import POSITIVE
 from experiments.studies.continual import frame
-from jaxdist import pictures
+from jaxdist import cli, pictures
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.data import digits, normalize
 from jaxdist.losses import cross_entropy
 from jaxdist.models import mlp

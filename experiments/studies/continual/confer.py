@@ -13,12 +13,12 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from experiments import cli
-from experiments.arguments import POSITIVE
-from experiments.seeds import spread
 from experiments.studies.continual import frame, run
+from jaxdist import cli
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.continual import Stream, metrics, split
 from jaxdist.data import digits
+from jaxdist.reporting.seeds import spread
 
 SCENARIOS = {"task": "of a known task", "class": "among all", "domain": "of an unknown task"}
 METHODS = ["sgd", "joint", "ewc", "si", "lwf", "er", "dgr", "lgr"]

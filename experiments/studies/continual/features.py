@@ -18,13 +18,12 @@ import numpy as np
 import optax
 from jax import lax
 
-from experiments import cli
-from experiments.arguments import POSITIVE
-from experiments.seeds import spread
 from experiments.studies.continual import frame
-from jaxdist import pictures
+from jaxdist import cli, pictures
 from jaxdist.checks import check_integer
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.losses import cross_entropy
+from jaxdist.reporting.seeds import spread
 
 CAUSES, CODE, NOISE = 2, 4, 0.3  # of a task; numbers that show one; their deviation
 BATCH = 32

@@ -4,8 +4,7 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from experiments import cli
-from jaxdist import files
+from jaxdist import cli, files
 from jaxdist.training.metrics import write_json
 
 

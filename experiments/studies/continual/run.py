@@ -22,15 +22,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from experiments import cli
-from experiments.arguments import NATURAL, POSITIVE, at_least
-from experiments.seeds import spread
 from experiments.studies.continual import plots
-from jaxdist import files
+from jaxdist import cli, files
+from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
 from jaxdist.config import read_component
 from jaxdist.continual import METHODS, STREAMS, Result, Stream, learn, metrics, validation
 from jaxdist.data import Dataset
 from jaxdist.names import parse
+from jaxdist.reporting.seeds import spread
 from jaxdist.training.metrics import plain, read
 
 EVALUATIONS = 10  # in each task

@@ -20,16 +20,15 @@ import numpy as np
 import optax
 from jax import lax
 
-from experiments import cli
-from experiments.arguments import POSITIVE, images
-from experiments.seeds import spread
 from experiments.studies.continual import frame
 from experiments.studies.continual.selector import BATCH, loss, make_end
-from jaxdist import pictures
+from jaxdist import cli, pictures
 from jaxdist.checks import check_integer
+from jaxdist.cli.arguments import POSITIVE, images
 from jaxdist.continual import LossShiftDetector, Stream, buffers, split
 from jaxdist.data import normalize
 from jaxdist.models import Model, mlp
+from jaxdist.reporting.seeds import spread
 
 VISITS = (0, 1, 2, 1, 3, 4)
 EXPERTS = 8  # for how many there is room

@@ -17,17 +17,16 @@ import numpy as np
 import optax
 from jax import lax
 
-from experiments import cli
-from experiments.arguments import POSITIVE
-from experiments.seeds import spread
 from experiments.studies.continual import frame
-from jaxdist import Workers, pictures, rules, stacked
+from jaxdist import Workers, cli, pictures, rules, stacked
 from jaxdist import continual as cl
+from jaxdist.cli.arguments import POSITIVE
 from jaxdist.config import read_component
 from jaxdist.continual.directions import directions, fit_directions, new_units, remember
 from jaxdist.data import digits, normalize
 from jaxdist.losses import cross_entropy
 from jaxdist.models import mlp
+from jaxdist.reporting.seeds import spread
 from jaxdist.traffic import Traffic
 
 WORKERS, BATCH = 8, 4

@@ -18,7 +18,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist.data import ArraySource, Dataset, digits, image_dataset
 from jaxdist.models import ISqrtCov, functional, layers
 from jaxdist.models.isqrt_cov import global_mean

@@ -25,9 +25,8 @@ from typing import Any
 
 import numpy as np
 
-from experiments import cli, configs
-from experiments.arguments import at_least
-from jaxdist import files, pictures
+from jaxdist import cli, files, pictures, recipes
+from jaxdist.cli.arguments import at_least
 
 _WINDOWS = 120
 """Into how many parts of equal length the run is divided for its rate."""
@@ -46,7 +45,7 @@ class Teachers:
 
     def __init__(self, children: Any, coordinator: Any, run: Path):
         self._children, self._coordinator = children, coordinator
-        self._command = [sys.executable, "-m", "experiments.teacher", "--workdir", str(run)]
+        self._command = [sys.executable, "-m", "jaxdist", "teacher", "--workdir", str(run)]
         self._living: list[subprocess.Popen] = []
 
     def add(self, num: int, *, wait: bool = True) -> None:
@@ -116,7 +115,7 @@ def study(
     from jaxdist.launch.children import Children
     from jaxdist.training.step import make_step
 
-    config = configs.load("distill_digits")
+    config = recipes.load("distill_digits")
     alone = component("teacher", "none")
     run = build(dataclasses.replace(config, teacher=alone, steps=steps, eval_every=0))
     step, losses, rows, seen = make_step(run), [], [], []

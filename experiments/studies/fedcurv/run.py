@@ -12,8 +12,9 @@ import dataclasses
 import itertools
 from collections.abc import Sequence
 
-from experiments import cli, configs, trials
-from experiments.arguments import POSITIVE, at_least
+from experiments.studies.common import trials
+from jaxdist import cli, recipes
+from jaxdist.cli.arguments import POSITIVE, at_least
 from jaxdist.config import Config
 
 STRENGTHS = {"fedprox": "mu", "fedcurv": "lam"}
@@ -55,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def configuration(algorithm: str, epochs: int, rounds: int) -> Config:
     """A run whose clients pass over their examples so often; evaluated after every round."""
-    config = configs.load("federated_fashion_mnist", algorithm=algorithm)
+    config = recipes.load("federated_fashion_mnist", algorithm=algorithm)
     federated = dataclasses.replace(config.federated, local_epochs=epochs)
     return dataclasses.replace(config, federated=federated, steps=rounds, eval_every=1)
 

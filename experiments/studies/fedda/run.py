@@ -11,10 +11,11 @@ accuracy, and a figure; the same command again goes on where it stopped.
 import dataclasses
 from collections.abc import Mapping, Sequence
 
-from experiments import cli, configs, trials
-from experiments.arguments import at_least
-from experiments.seeds import Lines, spread
+from experiments.studies.common import trials
+from jaxdist import cli, recipes
+from jaxdist.cli.arguments import at_least
 from jaxdist.config import Config, component
+from jaxdist.reporting.seeds import Lines, spread
 from jaxdist.training.plots import lines_with, series
 
 BASES = {
@@ -66,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def configuration(algorithm: str, rate: float, rounds: int) -> Config:
     """A run with that rate."""
-    config = configs.load("federated_fashion_mnist_dirichlet", algorithm=algorithm)
+    config = recipes.load("federated_fashion_mnist_dirichlet", algorithm=algorithm)
     config = dataclasses.replace(config, steps=rounds, eval_every=2)
     if algorithm in ("fedadam", "fedadagrad"):
         server = dataclasses.replace(config.algorithm, server_rate=rate)

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from experiments import cli, trials
-from experiments.arguments import at_least
-from experiments.configs import recipes
-from experiments.seeds import band
-from jaxdist import pictures
+from experiments.studies.common import trials
+from jaxdist import cli, pictures
+from jaxdist.cli.arguments import at_least
 from jaxdist.config import Clock, Config, Federated, read_component
+from jaxdist.recipes import base
+from jaxdist.reporting.seeds import band
 
 SPLITS = ("dirichlet_quantity(alpha=0.3, minimum=10)", "iid")
 COHORTS = (10, 50)
@@ -69,7 +69,7 @@ def configuration(name: str, split: str, cohort: int, uploads: int) -> Config:
     replies = {"TAFedAvg": 1, "FedAT": cohort // TIERS}.get(name, cohort)  # of a round
     parts = read_component(f"algorithm={ALGORITHMS[name]}"), read_component(f"partition={split}")
     return dataclasses.replace(
-        recipes.federated_fashion_mnist("fedavg"),
+        base.federated_fashion_mnist("fedavg"),
         **dict(parts),
         federated=Federated(clients=100, cohort=cohort),
         clock=Clock(step_seconds=1.0, spread=10.0),

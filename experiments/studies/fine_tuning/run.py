@@ -20,15 +20,16 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from experiments import cli, fitting, panels
-from experiments.arguments import DATA, POSITIVE, at_least, images
-from experiments.seeds import spread
+from experiments.studies.common import fitting
 from experiments.studies.fine_tuning import reader
-from jaxdist import continual, files, tasks
+from jaxdist import cli, continual, files, tasks
 from jaxdist.adversarial import objectives
+from jaxdist.cli.arguments import DATA, POSITIVE, at_least, images
 from jaxdist.config import read_component
 from jaxdist.data import ArraySource, Dataset, Source, image_dataset
 from jaxdist.models import Model
+from jaxdist.reporting import panels
+from jaxdist.reporting.seeds import spread
 from jaxdist.tasks import Task
 from jaxdist.training import Point, metrics, record
 

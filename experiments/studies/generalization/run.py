@@ -42,10 +42,9 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from experiments import cli
 from experiments.studies.generalization import grid, report
 from experiments.studies.generalization.grid import Line
-from jaxdist import Workers, files, rules, sharpness, training
+from jaxdist import Workers, cli, files, rules, sharpness, training
 from jaxdist.data import Dataset, Source, TreeSource, normalize
 from jaxdist.models import Model, cnn
 from jaxdist.tasks import Task, classification

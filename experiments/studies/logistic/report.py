@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from experiments import panels
 from jaxdist import pictures
+from jaxdist.reporting import panels
 
 TARGETS = (1e-2, 1e-3, 1e-4)
 LEAST = 1e-7  # of a gap: float32 has no more

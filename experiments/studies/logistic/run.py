@@ -34,9 +34,8 @@ import scipy.optimize
 import threadpoolctl
 from scipy.special import logsumexp, softmax
 
-from experiments import cli
 from experiments.studies.logistic.report import Curve, plot, table
-from jaxdist import files
+from jaxdist import cli, files
 from jaxdist.checks import check_integer
 from jaxdist.optimizers import lspfb, spfb
 from jaxdist.training import metrics

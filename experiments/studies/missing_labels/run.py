@@ -14,8 +14,9 @@ from typing import Any
 
 import numpy as np
 
-from experiments import arguments, fitting
+from experiments.studies.common import fitting
 from jaxdist import tasks
+from jaxdist.cli import arguments
 from jaxdist.data import Dataset, faces
 from jaxdist.distillation import log_mean
 from jaxdist.models import Model, cnn

@@ -18,10 +18,11 @@ import jax
 import numpy as np
 from scipy.stats import kendalltau
 
-from experiments import fitting, panels
+from experiments.studies.common import fitting
 from jaxdist import pictures, sharpness, tasks
 from jaxdist.data import Dataset, digits
 from jaxdist.models import mlp
+from jaxdist.reporting import panels
 
 MEASURES: dict[str, dict[str, Any]] = {
     "lpf": {"num_samples": 50},

@@ -18,8 +18,8 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from experiments import cli, labelling
-from jaxdist import active, pictures
+from experiments.studies.common import labelling
+from jaxdist import active, cli, pictures
 from jaxdist.active import gaussians, pareto, scores
 from jaxdist.data import Dataset, digits, gaussian_classes
 from jaxdist.models import mlp

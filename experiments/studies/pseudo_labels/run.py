@@ -18,7 +18,7 @@ import numpy as np
 from scipy import ndimage
 from sklearn.metrics import jaccard_score
 
-from experiments import fitting, masks
+from experiments.studies.common import fitting, masks
 from jaxdist import explain, tasks
 from jaxdist.data import Dataset, TreeSource, scenes
 from jaxdist.losses.segmentation import IGNORED

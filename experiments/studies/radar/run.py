@@ -18,7 +18,7 @@ import jax.numpy as jnp
 import numpy as np
 from sklearn.metrics import jaccard_score
 
-from experiments import fitting, masks
+from experiments.studies.common import fitting, masks
 from experiments.studies.radar.data import draw
 from experiments.studies.radar.windows import cut, heat, middles, peaks, put
 from jaxdist import tasks

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 import numpy as np
 import optax
 
-from experiments import cli, labelling
-from jaxdist import active
+from experiments.studies.common import labelling
+from jaxdist import active, cli
 from jaxdist.data import ranking_lists
 from jaxdist.models import mlp
 from jaxdist.tasks import ranking

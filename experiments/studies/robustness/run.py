@@ -10,9 +10,10 @@ import argparse
 import dataclasses
 from collections.abc import Sequence
 
-from experiments import cli, configs, robustness
-from experiments.arguments import DATA, POSITIVE, at_least, images, read_data
+from jaxdist import cli, recipes
 from jaxdist.adversarial import OBJECTIVES
+from jaxdist.cli import robustness
+from jaxdist.cli.arguments import DATA, POSITIVE, at_least, images, read_data
 from jaxdist.config import Config, build, component
 from jaxdist.training import train
 
@@ -51,7 +52,7 @@ def configuration(objective: str, seed: int, args: argparse.Namespace) -> Config
         attack = {}
     tiny = component("model", "mlp", widths=())
     return dataclasses.replace(
-        configs.load("digits", "average_gradients"),
+        recipes.load("digits", "average_gradients"),
         data=read_data(args.data),
         workers=1,
         batch_size=64,

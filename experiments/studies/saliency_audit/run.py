@@ -15,7 +15,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist import explain
 from jaxdist.data import Dataset, digits
 from jaxdist.losses import cross_entropy

@@ -38,8 +38,7 @@ import jax.numpy as jnp
 import numpy as np
 
 import jaxdist
-from experiments import cli
-from jaxdist import files, pictures
+from jaxdist import cli, files, pictures
 from jaxdist.analysis import Density, Fit, fit_dim_delta, gaussian_density, nn_error_curve
 from jaxdist.checks import check_fraction, check_integer
 from jaxdist.config import Config, build, component, read_component

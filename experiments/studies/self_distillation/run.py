@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from sklearn.metrics import roc_auc_score
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist import tasks
 from jaxdist.data import Dataset, Source, TreeSource, digits, normalize
 from jaxdist.models import Model, cnn

@@ -13,7 +13,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from experiments import fitting
+from experiments.studies.common import fitting
 from jaxdist.losses import output_regularized_cross_entropy, symmetry_gap
 
 KINDS = ("label_smoothing", "confidence_penalty", "squared_logits")

@@ -14,13 +14,14 @@ from collections.abc import Callable, Sequence
 import jax
 import numpy as np
 
-from experiments import cli, fitting, panels
+from experiments.studies.common import fitting
 from experiments.studies.tuned.grids import GRIDS, Given
 from experiments.studies.tuned.run import TUNING, arguments, begin
 from experiments.studies.tuned.trials import Trial, configuration
-from jaxdist import clock, files
+from jaxdist import cli, clock, files
 from jaxdist.checks import check_fraction
 from jaxdist.config import Clock, build
+from jaxdist.reporting import panels
 from jaxdist.traffic import Traffic
 from jaxdist.training import Run, metrics
 from jaxdist.training.due import traffic_of

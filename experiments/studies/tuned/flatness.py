@@ -15,11 +15,11 @@ import jax
 import numpy as np
 from jax import lax
 
-from experiments import cli, panels
 from experiments.studies.tuned.grids import GRIDS
 from experiments.studies.tuned.trials import configuration, make_train
-from jaxdist import pictures, sharpness
+from jaxdist import cli, pictures, sharpness
 from jaxdist.config import build
+from jaxdist.reporting import panels
 from jaxdist.tasks import Task
 from jaxdist.training import metrics, record
 

@@ -14,12 +14,12 @@ from typing import Any
 
 import numpy as np
 
-from experiments import cli, panels
-from experiments.seeds import spread
 from experiments.studies.tuned.grids import GRIDS, Given
 from experiments.studies.tuned.trials import Tested, Trial, by_trainer, in_memory, shown
-from jaxdist import files
+from jaxdist import cli, files
 from jaxdist.names import lookup
+from jaxdist.reporting import panels
+from jaxdist.reporting.seeds import spread
 from jaxdist.training import metrics, record
 
 TUNING = (1000, 1001, 1002)

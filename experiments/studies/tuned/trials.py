@@ -9,11 +9,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from experiments import cli
+from experiments.studies.common.trainings import Learn, Learned, make_judge, make_learn
+from experiments.studies.common.trials import validated
 from experiments.studies.tuned.grids import Given
-from experiments.trainings import Learn, Learned, make_judge, make_learn
-from experiments.trials import validated
-from jaxdist import training
+from jaxdist import cli, training
 from jaxdist.config import SLOTS, Config, build
 from jaxdist.training import Run, metrics
 

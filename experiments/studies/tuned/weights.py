@@ -11,11 +11,12 @@ from pathlib import Path
 
 import numpy as np
 
-from experiments import cli, fitting, panels
+from experiments.studies.common import fitting
+from experiments.studies.common.trainings import make_judge
 from experiments.studies.tuned.trials import configuration, make_train
-from experiments.trainings import make_judge
-from jaxdist import files, pictures
+from jaxdist import cli, files, pictures
 from jaxdist.config import build
+from jaxdist.reporting import panels
 from jaxdist.training import metrics
 
 CONFIG, PERIOD, SYNCS = "small_digits", 32, 19

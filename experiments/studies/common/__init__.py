@@ -1,0 +1,1 @@
+"""What the studies share: command lines, in-memory training, tuning grids and tables."""

@@ -1,0 +1,157 @@
+"""Divides a configuration's training set among clients, and shows who has what.
+
+`jaxdist clients --config digits --partition dirichlet_label --clients 30` prints each
+client's examples of each class. With `--out FOLDER` a picture of them (PNG and PDF) and the whole
+table (CSV) go there. Several partitions make one picture, to compare. Nothing is trained.
+"""
+
+import csv
+import dataclasses
+import io
+import re
+import sys
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from jaxdist import cli
+from jaxdist.cli import flags
+
+if TYPE_CHECKING:
+    import numpy as np
+
+    from jaxdist.config import Config
+
+PROG = "jaxdist clients"
+SHOWN, WIDE = 20, 16  # clients, and at most so many classes, of a table that is printed
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Reads the command line, prints the tables, and writes picture and tables if asked to."""
+    argv = sys.argv[1:] if argv is None else list(argv)
+    parser = cli.Parser(
+        prog=PROG,
+        usage=f"{PROG} --config NAME --partition NAME [NAME(option=1) ...] --clients N",
+        description="Divides a training set among clients, and shows who has what.",
+        epilog="Every value of a configuration is a flag: --config NAME --help shows them all.",
+        add_help=False,
+    )
+    parser.add_argument("--config", help="name or file of a configuration")
+    parser.add_argument("--partition", nargs="+", help="as shards or 'dirichlet_label(alpha=0.1)'")
+    given = cli.peek(parser, argv, "config")
+    with cli.clean_errors(given.traceback):
+        if not (given.partition or given.help):
+            raise ValueError("--partition: allowed are names, as shards or iid; none is given")
+        if given.rules:
+            raise ValueError(f"--rule {given.rules[0]}: allowed is none; nothing is trained")
+        cli.run_imports(given.imports)
+        _divide(_arguments(argv, cli.load(given.config, given.parts), given.config))
+
+
+def _divide(arguments: Any) -> None:
+    from jaxdist import federated
+    from jaxdist.data import read_column
+
+    config: Config = arguments.run
+    specs = list(dict.fromkeys(arguments.partition))
+    stems = [flags.in_folder(spec) for spec in specs]
+    if not specs or len({*stems}) < len(stems):
+        raise ValueError(f"--partition {' '.join(specs)}: allowed are one or more, each given once")
+    source = config.data().train
+    labels = read_column(source, arguments.column)
+    names, classes = federated.classes_of(labels)
+    parts = {spec: federated.divide(spec, source, arguments.clients, config.seed) for spec in specs}
+    print(f"{len(source):,} examples of {len(names)} classes ({arguments.column})")
+    for spec, part in parts.items():
+        _show(spec, federated.class_counts(part, classes), names, len(source))
+    if arguments.out is None:
+        return
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    path = arguments.out / f"{stems[0] if len(stems) == 1 else 'clients'}.png"
+    federated.plot(parts, labels, path, width=arguments.width)
+    print(f"{path}\n{path.with_suffix('.pdf')}")
+    for part, stem in zip(parts.values(), stems, strict=True):
+        print(_write(arguments.out / f"{stem}.csv", federated.class_counts(part, classes), names))
+
+
+def _show(spec: str, counts: "np.ndarray", names: list[str], num: int) -> None:
+    """Prints a summary of a partition, and its first clients."""
+    import numpy as np
+
+    from jaxdist import federated
+
+    sizes, has = counts.sum(1), (counts > 0).sum(1)
+    left = int(num - sizes.sum())
+    print(
+        f"\n{spec}: {len(sizes):,} clients of {sizes.min():,} to {sizes.max():,} examples (median "
+        f"{np.median(sizes):g}) and {has.min()} to {has.max()} classes; heterogeneity "
+        f"{federated.heterogeneity(counts):.3f}"
+        + (f"; {left:,} examples of no client" * (left > 0))
+    )
+    rows = [["client", "examples", "classes", *(names if len(names) <= WIDE else [])]]
+    for i, row in enumerate(counts[:SHOWN].tolist()):
+        rows.append([str(n) for n in (i, sizes[i], has[i], *(row if len(names) <= WIDE else []))])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for cells in rows:
+        print("  ".join(cell.rjust(width) for cell, width in zip(cells, widths, strict=True)))
+    if len(counts) > SHOWN:
+        print(f"... and {len(counts) - SHOWN:,} clients more, which --out writes down")
+
+
+def _write(path: Path, counts: "np.ndarray", names: list[str]) -> Path:
+    """Writes how many examples of each class each client has."""
+    from jaxdist.files import write_atomically
+
+    table = io.StringIO()
+    lines = csv.writer(table, lineterminator="\n")
+    lines.writerow(["client", "examples", *names])
+    lines.writerows([i, sum(row), *row] for i, row in enumerate(counts.tolist()))
+    write_atomically(path, table.getvalue())
+    return path
+
+
+def _check_used(asked: Sequence[flags.Given], of_config: Collection[str], out: str | None) -> None:
+    """Raises a ValueError for a flag that would change nothing."""
+    for name, word, values in asked:
+        if name == "width" and out is None:
+            raise ValueError("--width would change nothing: it is that of the picture in --out")
+        parts = [name] * (flags.positive(name) in of_config) if name != "with" else values
+        if any(re.split("[.=]", part)[0].strip() not in ("data", "seed") for part in parts):
+            shown = " ".join([word, *values])
+            raise ValueError(f"{shown} would change nothing: nothing is trained")
+
+
+def _arguments(argv: Sequence[str], default: "Config", config: str) -> Any:
+    import tyro
+
+    from jaxdist.checks import local_path
+
+    @dataclasses.dataclass(frozen=True)
+    class Arguments:
+        """Divides a training set among clients, and shows who has what. Nothing is trained."""
+
+        config: str
+        """Name of a configuration, or the path of one: a .py file, or the config.json of a run."""
+        partition: tuple[str, ...]
+        """How to divide: names with options, as shards or 'dirichlet_label(alpha=0.1)'."""
+        clients: int = 0
+        """Number of clients; 0: as many as there are, for natural ones."""
+        column: str = "label"
+        """What the pictures and tables show: the classes, or another column, as 'y/1' or 'x/0'."""
+        out: str | None = None
+        """Folder for the picture and the whole tables."""
+        width: Literal["column", "page"] = "column"
+        """Width of the picture: a column or a page of a paper."""
+        run: Annotated[type(default), tyro.conf.arg(name="")] = default
+        parts: Annotated[tuple[str, ...], tyro.conf.arg(name="with")] = ()
+        """Other factories for parts of the configuration, as 'data=diabetes'."""
+        imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
+        """Python files of your own that register parts."""
+        traceback: bool = False
+        """Show where an error comes from."""
+
+    asked = cli.check_flags(argv, Arguments, default, config)
+    flags.check_single(asked, flags.counts(Arguments))
+    read = cli.parse(Arguments, argv, PROG)
+    _check_used(asked, flags.counts(type(default), default), read.out)
+    return dataclasses.replace(read, out=None if read.out is None else local_path("out", read.out))

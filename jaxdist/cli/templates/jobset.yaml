@@ -1,0 +1,64 @@
+# Trains in several pods of a Kubernetes cluster that has JobSet (https://jobset.sigs.k8s.io):
+#
+#   kubectl apply -f experiments/launch/jobset.yaml
+#   kubectl logs -f -l jobset.sigs.k8s.io/jobset-name=jaxdist --prefix --tail=-1
+#
+# Not run by us: no cluster here. Change what is marked <-. The image is yours: this repository in
+# /jaxdist, installed with `pip install -c constraints.txt -e ".[train,cuda]"` (or `.[train]`).
+#
+# The pods join by the three JAX_ variables below. JAX's own detection would need the package
+# `kubernetes` in the image and a service account that may read pods and jobs; without the package
+# JAX warns that it is missing, which is harmless here. JAX's runtime trusts whoever reaches it:
+# let a NetworkPolicy keep other pods away.
+apiVersion: jobset.x-k8s.io/v1alpha2
+kind: JobSet
+metadata:
+  name: jaxdist
+spec:
+  network:
+    enableDNSHostnames: true # JobSet makes a headless service of its own name
+    publishNotReadyAddresses: true
+  failurePolicy:
+    maxRestarts: 10 # all pods start again when one fails, and resume from the last checkpoint
+  replicatedJobs:
+    - name: workers
+      replicas: 1
+      template:
+        spec:
+          completionMode: Indexed # gives each pod its number
+          parallelism: 4 # <- pods, the same three times
+          completions: 4 # <-
+          backoffLimit: 0 # a pod cannot come back alone
+          template:
+            spec:
+              restartPolicy: Never
+              terminationGracePeriodSeconds: 120 # from SIGTERM, at which all save, to SIGKILL
+              containers:
+                - name: train
+                  image: registry.example.com/jaxdist:latest # <-
+                  workingDir: /jaxdist
+                  command: [python, -m, experiments.train]
+                  args: [--config, cifar10_lgrawa, --workdir, /runs/a] # <-
+                  env:
+                    - name: JAX_COORDINATOR_ADDRESS # JOBSET-JOB-0-0.JOBSET
+                      value: jaxdist-workers-0-0.jaxdist:8476
+                    - name: JAX_NUM_PROCESSES
+                      value: "4" # <-
+                    - name: JAX_PROCESS_ID
+                      valueFrom:
+                        fieldRef:
+                          fieldPath: metadata.annotations['batch.kubernetes.io/job-completion-index']
+                    - name: PYTHONUNBUFFERED
+                      value: "1"
+                  ports:
+                    - containerPort: 8476
+                  resources:
+                    limits:
+                      nvidia.com/gpu: 1 # <- all that one pod gets are used by its one process
+                  volumeMounts:
+                    - name: runs
+                      mountPath: /runs
+              volumes:
+                - name: runs
+                  persistentVolumeClaim:
+                    claimName: jaxdist-runs # <- a claim that all pods can write: ReadWriteMany

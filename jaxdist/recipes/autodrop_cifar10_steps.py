@@ -1,0 +1,14 @@
+"""The step schedule that AutoDrop is compared with, on CIFAR-10: 1 worker, ResNet-18.
+
+Data:      tfds build cifar10 --file_format=array_record (once; needs the extra prepare)
+Command:   jaxdist train --config autodrop_cifar10_steps --workdir
+           runs/autodrop_cifar10_steps
+Hardware:  1 accelerator
+Time:      not measured
+Expected:  not run to the end by us
+Source:    the AutoDrop authors' code, see the recipe
+"""
+
+from jaxdist.recipes.one_worker import self_dropping
+
+config = self_dropping("cifar10", "drops")

@@ -1,0 +1,13 @@
+"""The step schedule that AutoDrop is compared with, on the bundled digits: 1 worker, the CNN.
+
+Command:   jaxdist train --config autodrop_digits_steps --workdir
+           runs/autodrop_digits_steps
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md
+Source:    the AutoDrop authors' code, see the recipe
+"""
+
+from jaxdist.recipes.one_worker import self_dropping
+
+config = self_dropping("digits", "drops")

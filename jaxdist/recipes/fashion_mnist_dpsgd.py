@@ -1,0 +1,14 @@
+"""D-PSGD on label-skewed Fashion-MNIST: 8 workers on a sparse graph, LeNet-5.
+
+Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
+Command:   jaxdist train --config fashion_mnist_dpsgd --workdir
+           runs/fashion_mnist_dpsgd
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Source:    the graph is from the AL-DSGD authors' code, the rest ours
+"""
+
+from jaxdist.recipes.base import fashion_mnist_skewed
+
+config = fashion_mnist_skewed("dpsgd", topology="al_dsgd(graph=1, density=53.8)")

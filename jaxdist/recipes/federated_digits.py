@@ -1,0 +1,16 @@
+"""The bundled digits with any federated algorithm: 30 clients of few classes, 10 in a round.
+
+Command:   jaxdist train --config federated_digits --workdir runs/federated_digits
+Others:    jaxdist train --config federated_digits --algorithm scaffold
+           --workdir runs/federated_scaffold
+Hardware:  2 CPU cores
+Time:      about 3 s of training, 16 s of CPU time in all
+Expected:  test accuracy 0.975 with seed 0; 0.972 +- 0.005 over the seeds 0, 1 and 2
+Source:    all hyper-parameters but the algorithms' defaults are ours, see settings.thirty_clients
+"""
+
+from jaxdist.recipes.base import federated_digits
+from jaxdist.recipes.settings import thirty_clients
+
+algorithms = thirty_clients()
+config = federated_digits("fedavg")

@@ -1,0 +1,14 @@
+"""LPF-SGD on CIFAR-10 with crops, flips and cutout: 1 worker, WideResNet-16-8.
+
+Data:      tfds build cifar10 --file_format=array_record (once; needs the extra prepare)
+Command:   jaxdist train --config flat_cifar10_augmented_lpf --workdir
+           runs/flat_cifar10_augmented_lpf
+Hardware:  1 accelerator
+Time:      not measured
+Expected:  not run to the end by us
+Source:    the LPF-SGD authors' code and supplement, see the recipe
+"""
+
+from jaxdist.recipes.one_worker import augmented
+
+config = augmented("lpf_increasing", transition_steps=78_000)

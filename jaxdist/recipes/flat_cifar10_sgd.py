@@ -1,0 +1,13 @@
+"""SGD on CIFAR-10: 1 worker, ResNet-18.
+
+Data:      tfds build cifar10 --file_format=array_record (once; needs the extra prepare)
+Command:   jaxdist train --config flat_cifar10_sgd --workdir runs/flat_cifar10_sgd
+Hardware:  1 accelerator
+Time:      not measured
+Expected:  not run to the end by us
+Source:    the LPF-SGD authors' code and supplement, see the recipe
+"""
+
+from jaxdist.recipes.one_worker import one_worker
+
+config = one_worker("cifar10", "plain")

@@ -1,0 +1,13 @@
+"""LPF-SGD on MNIST: 1 worker, LeNet-5.
+
+Data:      tfds build mnist --file_format=array_record (once; needs the extra prepare)
+Command:   jaxdist train --config flat_mnist_lpf --workdir runs/flat_mnist_lpf
+Hardware:  1 accelerator
+Time:      not measured
+Expected:  not run to the end by us
+Source:    the LPF-SGD authors' code and supplement, see the recipe
+"""
+
+from jaxdist.recipes.one_worker import one_worker
+
+config = one_worker("mnist", "lpf", gamma=0.001)

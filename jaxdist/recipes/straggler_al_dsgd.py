@@ -1,0 +1,14 @@
+"""AL-DSGD, one of 8 workers 3 times as slow: neighbours wait for each other at every step.
+
+Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
+Command:   jaxdist train --config straggler_al_dsgd --workdir
+           runs/straggler_al_dsgd
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Source:    all hyper-parameters but the rule's defaults are ours
+"""
+
+from jaxdist.recipes.base import straggler
+
+config = straggler("al_dsgd", asynchronous=False)

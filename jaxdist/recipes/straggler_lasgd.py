@@ -1,0 +1,14 @@
+"""LASGD (reconstructed), one of 8 workers 3 times as slow: nobody waits for anybody.
+
+Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
+Command:   jaxdist train --config straggler_lasgd --workdir
+           runs/straggler_lasgd
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Source:    all hyper-parameters but the rule's defaults are ours
+"""
+
+from jaxdist.recipes.base import straggler
+
+config = straggler("lasgd", asynchronous=True, period=5)

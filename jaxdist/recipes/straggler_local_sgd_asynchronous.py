@@ -1,0 +1,14 @@
+"""Local SGD, count-triggered, one of 8 workers 3 times as slow: the fast take more steps.
+
+Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
+Command:   jaxdist train --config straggler_local_sgd_asynchronous --workdir
+           runs/straggler_local_sgd_asynchronous
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Source:    all hyper-parameters but the rule's defaults are ours
+"""
+
+from jaxdist.recipes.base import straggler
+
+config = straggler("local_sgd", asynchronous=True, period=16)

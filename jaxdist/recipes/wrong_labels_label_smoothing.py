@@ -1,0 +1,13 @@
+"""Label smoothing with 40% wrong labels, on the bundled digits: 1 worker, the CNN.
+
+Command:   jaxdist train --config wrong_labels_label_smoothing --workdir
+           runs/wrong_labels_label_smoothing
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md
+Source:    ours; the form of the loss is a reconstruction (see jaxdist.losses)
+"""
+
+from jaxdist.recipes.one_worker import wrong_labels
+
+config = wrong_labels("output_regularized", kind="label_smoothing", coef=3.0)

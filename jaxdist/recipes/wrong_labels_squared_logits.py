@@ -1,0 +1,13 @@
+"""A penalty on squared logits with 40% wrong labels, on the bundled digits: 1 worker, the CNN.
+
+Command:   jaxdist train --config wrong_labels_squared_logits --workdir
+           runs/wrong_labels_squared_logits
+Hardware:  2 CPU cores
+Time:      see experiments/RESULTS.md
+Expected:  see experiments/RESULTS.md
+Source:    ours; the form of the loss is a reconstruction (see jaxdist.losses)
+"""
+
+from jaxdist.recipes.one_worker import wrong_labels
+
+config = wrong_labels("output_regularized", kind="squared_logits", coef=0.1)

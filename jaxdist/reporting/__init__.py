@@ -1,0 +1,1 @@
+"""Tables, plots and HTML pages about runs, which the commands write."""
