@@ -1,3 +1,3 @@
 """The version, on its own so that building needs no imports."""
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

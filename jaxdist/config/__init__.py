@@ -8,6 +8,7 @@ from jaxdist.config.building import build, load, paced
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_component, register
 from jaxdist.config.config import Augment, Config, Mesh, from_plain, read_run
+from jaxdist.config.overrides import override
 from jaxdist.config.speed import Clock
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "component",
     "from_plain",
     "load",
+    "override",
     "paced",
     "read_component",
     "read_run",

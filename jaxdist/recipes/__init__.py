@@ -1,16 +1,15 @@
-"""Configurations: each file holds `config = ...` and describes what it is for.
+"""Recipes: ready configurations that `jaxdist train --config NAME` and `train` run.
 
-Where a file also sets `rules`, these are the hyper-parameters with which each rule begins there
-when it is put in place of the configuration's own (`--rule NAME`); `algorithms` likewise
-(`--algorithm NAME`).
-
-Nothing here imports JAX before a configuration is loaded.
+Each recipe is a module that sets `config`. It may also set `rules` and `algorithms`: the
+hyperparameters that a rule or federated algorithm gets when it replaces the recipe's own.
+JAX is imported only when a recipe is loaded.
 """
 
 import ast
+import contextlib
 import dataclasses
 import importlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -18,36 +17,107 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from jaxdist.config import Config
 
+__all__ = ["available", "load", "train"]
+
 _FOLDER = Path(__file__).parent
 _SHARED = ("__init__", "base", "one_worker", "settings")
 
 
 def available() -> dict[str, str]:
-    """The names of all configurations, with the first line of each one's description."""
+    """The name and one-line description of every recipe.
+
+    Example:
+        >>> available()["digits_mgrawa"]
+        'MGRAWA on the bundled digits: 8 workers, a multilayer perceptron.'
+    """
     files = sorted(file for file in _FOLDER.glob("*.py") if file.stem not in _SHARED)
     docs = {file.stem: ast.get_docstring(ast.parse(file.read_text())) or "" for file in files}
     return {name: doc.partition("\n")[0] for name, doc in docs.items()}
 
 
-def load(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":
-    """The configuration of that name, or in that file.
+def load(name: str | Path, rule: Any = None, algorithm: Any = None, **overrides: Any) -> "Config":
+    """The configuration of a recipe or a file, with overrides.
 
     Args:
-        name: a key of `available()`, the path of a `.py` file that sets `config`, or that of the
-            `config.json` of a run.
-        rule: the rule in place of its own, as "easgd" or "easgd(period=8)". What is not written
-            there is as the file's `rules` say, or the rule's default. A local optimizer with
-            momentum has none with a rule that has its own.
-        algorithm: the federated algorithm in place of its own, likewise, of the file's
-            `algorithms`. The configuration's own rule and its workers' shards go.
+        name: a key of `available()`, the path of a `.py` file that sets `config`, or the path of
+            a run's `config.json`.
+        rule: replaces the recipe's rule, as "easgd" or "easgd(period=8)". Options that are not
+            given come from the recipe's `rules`, or else the rule's defaults. A rule with its own
+            momentum turns off the local optimizer's momentum. A dict changes the options of the
+            recipe's own rule.
+        algorithm: replaces the recipe's federated algorithm in the same way, with options from
+            the recipe's `algorithms`. It resets the recipe's rule and worker shards.
+        **overrides: other values to change, as `jaxdist.config.override` takes them.
 
     Raises:
-        ValueError: if there is no such configuration, rule or algorithm; it gives the nearest name.
+        ValueError: for an unknown recipe, rule, algorithm or override, with the nearest name.
 
     Example:
-        >>> load("digits", "diloco(momentum=0.8)").rule.options()["period"]
-        16
+        >>> config = load("digits", "diloco(momentum=0.8)", steps=200, optimizer={"momentum": 0.5})
+        >>> config.rule.period, config.steps, config.optimizer.momentum
+        (16, 200, 0.5)
     """
+    from jaxdist.config import override
+
+    chosen = {"rule": rule, "algorithm": algorithm}
+    named = {slot: value for slot, value in chosen.items() if isinstance(value, str | None)}
+    overrides |= {slot: value for slot, value in chosen.items() if slot not in named}
+    return override(_read(str(name), **named), **overrides)
+
+
+def train(
+    name: str | Path,
+    workdir: str | Path,
+    *,
+    imports: Sequence[str | Path] = (),
+    progress: bool = True,
+    **overrides: Any,
+) -> dict[str, Any]:
+    """Trains a recipe with overrides, or resumes it if the working directory has a checkpoint.
+
+    On a CPU each worker gets its own device, unless JAX has already started with fewer devices;
+    then the workers share those devices. `jaxdist.load(workdir)` opens the trained model.
+
+    Args:
+        name: a recipe's name, or the path of a `.py` configuration or of a run's `config.json`.
+        workdir: the folder for metrics, plots and checkpoints.
+        imports: Python files that register your own components, as `--import` takes.
+        progress: whether to show a progress bar.
+        **overrides: values to change, as `load` takes them.
+
+    Returns:
+        The run's summary, as stored in `summary.json`.
+
+    Raises:
+        ValueError: for an unknown recipe or override, and as `jaxdist.training.train` does.
+
+    Example:
+        >>> import tempfile
+        >>> with tempfile.TemporaryDirectory() as folder:
+        ...     options = {"rule": "diloco(period=4)", "workers": 2, "steps": 40}
+        ...     summary = train("digits", folder, progress=False, **options)
+        >>> summary["rule"], summary["steps"], summary["test_accuracy"] > 0.8
+        ('diloco', 40, True)
+    """
+    import jax
+
+    from jaxdist import config, training
+    from jaxdist.config import own
+    from jaxdist.training import multihost
+    from jaxdist.workers import force_host_devices
+
+    if not jax.distributed.is_initialized():
+        multihost.initialize()
+    for file in [imports] if isinstance(imports, str | Path) else imports:
+        own.run(file)
+    chosen = load(name, **overrides)
+    if not jax.distributed.is_initialized():
+        with contextlib.suppress(ValueError):  # JAX has started: workers share its devices
+            force_host_devices(chosen.devices)
+    return training.train(config.build(chosen), workdir, progress=progress)
+
+
+def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":
     from jaxdist.checks import local_path
     from jaxdist.config import Config, read_run
 
