@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import dataclasses
 import os
+import shutil
 import sys
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -34,6 +35,16 @@ class Parser(argparse.ArgumentParser):
         except ValueError as error:
             self.error(str(error))
         return super().parse_known_args(args, namespace)
+
+    def command(self, words: Sequence[str]) -> list[str]:
+        """The command after `--`; `jaxdist` means this installation, even if it is not on PATH."""
+        if not words:
+            self.error("a command is needed: [options] -- COMMAND ...")
+        if words[0] == "jaxdist":
+            return [sys.executable, "-m", *words]
+        if shutil.which(words[0]) is None:
+            self.error(f"{words[0]!r}: no such command")
+        return list(words)
 
     def refuse(self, given: Sequence[str], names: Collection[str], why: str) -> None:
         """Ends the program if one of these flags, which would change nothing, was given.

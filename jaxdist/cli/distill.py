@@ -8,7 +8,6 @@ command, whose status is its own.
 
 import argparse
 import contextlib
-import shutil
 import signal
 import subprocess
 import sys
@@ -29,7 +28,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = Parser(
         prog=PROG,
         usage=f"{PROG} --teacher RUN [options] -- COMMAND ...",
-        description="Trains a student with teachers of its own on this machine.",
+        description="Run a student's training command together with local teacher processes.",
     )
     parser.add_argument(
         "--teacher",
@@ -37,27 +36,24 @@ def main(argv: Sequence[str] | None = None) -> None:
         type=path,
         required=True,
         metavar="RUN",
-        help="the folder of a run, or of several for an ensemble",
+        help="the teacher's run folder; several runs form an ensemble",
     )
     parser.add_argument(
         "--teachers",
         type=POSITIVE,
         default=1,
         metavar="N",
-        help="how many there are at least (default: %(default)s)",
+        help="minimum number of teacher processes (default: %(default)s)",
     )
     parser.add_argument(
         "--most",
         type=POSITIVE,
         metavar="N",
-        help="how many there are at most, where the student asks for more (default: --teachers)",
+        help="maximum number, used when the student needs more (default: --teachers)",
     )
     parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
     arguments, command = parser.parse_args(argv[:cut]), argv[cut + 1 :]
-    if not command:
-        parser.error("a command is needed: [options] -- COMMAND ...")
-    if shutil.which(command[0]) is None:
-        parser.error(f"{command[0]!r}: no such command")
+    command = parser.command(command)
     arguments.most = arguments.most or arguments.teachers
     if arguments.most < arguments.teachers:
         parser.error(f"--most {arguments.most}: allowed are from --teachers {arguments.teachers}")

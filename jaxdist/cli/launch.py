@@ -1,23 +1,24 @@
 """Starts a command in several processes of this machine that join into one JAX program.
 
-`jaxdist launch --processes 4 -- jaxdist train --config digits_mgrawa
---workdir runs/a` prints what they print, passes signals on, and leaves none of them behind. With
-`--elastic` it goes on without those that are lost, and with those that join.
+`jaxdist launch --processes 4 -- jaxdist train --config digits_mgrawa --workdir runs/a` relays their
+output, forwards signals, and leaves no process behind. With `--elastic` it continues when processes
+are lost or added. `--template NAME` prints a script that starts a run on a cluster instead.
 """
 
 import argparse
 import os
 import re
-import shutil
 import socket
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from jaxdist.cli import Parser
 from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
 from jaxdist.cli.flags import split
 
 PROG = "jaxdist launch"
+TEMPLATES = Path(__file__).with_name("templates")
 _TIMEOUT = "--xla_cpu_collective_timeout_seconds"
 _LONGEST_PAUSE = 60
 _REFUSED = 2  # how a command ends whose arguments are wrong
@@ -29,8 +30,13 @@ def main(argv: Sequence[str] | None = None) -> None:
     cut = argv.index("--") if "--" in argv else len(argv)
     parser = _parser()
     arguments, command = parser.parse_args(argv[:cut]), argv[cut + 1 :]
-    if not command:
-        parser.error("a command is needed: [options] -- COMMAND ...")
+    if arguments.template:
+        if len(split(argv[:cut])) > 1 or command:
+            parser.error("--template takes no other options and no command: edit what it prints")
+        print((TEMPLATES / arguments.template).read_text(), end="")
+        return
+    if arguments.processes is None:
+        parser.error("the following arguments are required: --processes")
     if arguments.elastic and arguments.restarts:
         parser.error("--elastic starts again by itself; leave out --restarts")
     if arguments.elastic:
@@ -40,8 +46,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     arguments.min_processes = arguments.min_processes or 1
     if arguments.min_processes > arguments.processes:
         parser.error(f"--min-processes {arguments.min_processes}: allowed are up to --processes")
-    if shutil.which(command[0]) is None:
-        parser.error(f"{command[0]!r}: no such command")
+    command = parser.command(command)
     try:
         free_port(arguments.address)
     except OSError as error:
@@ -52,10 +57,11 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def _check_elastic(parser: argparse.ArgumentParser, command: Sequence[str]) -> None:
     """Refuses a training that could not go on with another number of processes."""
-    if "jaxdist train" in command:
-        given = {
-            flag.name: flag.values for flag in split(command[command.index("jaxdist train") + 1 :])
-        }
+    for i, word in enumerate(command):
+        installed = word == "train" and Path(command[i - 1]).name == "jaxdist"
+        if not (installed or word == "experiments.train"):
+            continue
+        given = {flag.name: flag.values for flag in split(command[i + 1 :])}
         if given.get("workers") != ["0"] or given.get("base_workers", ["0"]) == ["0"]:
             parser.error(
                 "--elastic: the command needs --workers 0, a worker for each device there is, and "
@@ -144,58 +150,64 @@ def free_port(address: str) -> int:
         return probe.getsockname()[1]
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser() -> Parser:
     parser = Parser(
         prog=PROG,
-        usage=f"{PROG} --processes N [options] -- COMMAND ...",
-        description="Runs a command in N processes of this machine that join into one JAX program.",
-        epilog="SIGTERM lets the processes save and end; Ctrl-C ends them, twice at once.",
+        usage=f"{PROG} --processes N [options] -- COMMAND ...\n       {PROG} --template NAME",
+        description="Run a command in N processes on this machine, joined into one JAX program.",
+        epilog="SIGTERM lets the processes save and exit. Ctrl-C stops them; a second Ctrl-C kills "
+        "them at once.",
     )
     add = parser.add_argument
     positive, natural = POSITIVE, NATURAL
-    add("--processes", type=positive, required=True, metavar="N", help="how many processes")
+    add("--processes", type=positive, metavar="N", help="number of processes")
+    add(
+        "--template",
+        choices=sorted(path.name for path in TEMPLATES.iterdir()),
+        help="print a template for Kubernetes, Slurm or a TPU pod, and exit",
+    )
     add(
         "--devices-per-process",
         type=positive,
         metavar="N",
-        help="CPU devices of each (JAX's default: 1)",
+        help="CPU devices per process (JAX's default: 1)",
     )
     add(
         "--restarts",
         type=natural,
         default=0,
         metavar="N",
-        help="start all again, at most N times, when one fails (default: %(default)s)",
+        help="restart all processes, at most N times, when one fails (default: %(default)s)",
     )
     add(
         "--elastic",
         action="store_true",
-        help="go on with the others when some are lost, and with one more on SIGUSR1",
+        help="resume with fewer processes when some are lost; SIGUSR1 adds a process",
     )
     add(
         "--min-processes",
         type=positive,
         metavar="N",
-        help="how few an elastic run goes on with (default: 1)",
+        help="fewest processes with which an elastic run resumes (default: 1)",
     )
     add(
         "--grace",
         type=at_least(float, 0),
         default=30,
         metavar="SECONDS",
-        help="time to end by themselves after a failure or signal (default: %(default)s)",
+        help="time for processes to exit after a failure or signal (default: %(default)s)",
     )
     add(
         "--timeout",
         type=positive,
         default=60,
         metavar="SECONDS",
-        help="longest wait for the others in a collective on CPUs (default: %(default)s)",
+        help="timeout of a collective on CPU devices (default: %(default)s)",
     )
     add(
         "--address",
         default="127.0.0.1",
         metavar="HOST",
-        help="where process 0 listens for the others (default: %(default)s, this machine only)",
+        help="address on which process 0 listens (default: %(default)s, this machine only)",
     )
     return parser

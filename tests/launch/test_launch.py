@@ -480,6 +480,6 @@ def test_slurm(tmp_path, train, restarts, requeued):
         check=False,
     )
     first, *others = done.stdout.splitlines()
-    assert first.endswith("-m experiments.train --workdir runs --seed 1")
+    assert first.endswith("-m jaxdist train --workdir runs --seed 1")
     assert others == (["requeue 77"] if requeued else [])
     assert done.returncode == (3 if "exit" in train else 0)

@@ -1,6 +1,7 @@
 # Trains in several pods of a Kubernetes cluster that has JobSet (https://jobset.sigs.k8s.io):
 #
-#   kubectl apply -f experiments/launch/jobset.yaml
+#   jaxdist launch --template jobset.yaml > jobset.yaml
+#   kubectl apply -f jobset.yaml
 #   kubectl logs -f -l jobset.sigs.k8s.io/jobset-name=jaxdist --prefix --tail=-1
 #
 # Not run by us: no cluster here. Change what is marked <-. The image is yours: this repository in
@@ -37,8 +38,8 @@ spec:
                 - name: train
                   image: registry.example.com/jaxdist:latest # <-
                   workingDir: /jaxdist
-                  command: [python, -m, experiments.train]
-                  args: [--config, cifar10_lgrawa, --workdir, /runs/a] # <-
+                  command: [python, -m, jaxdist, train]
+                  args: [--config, cifar10, --rule, lgrawa, --workdir, /runs/a] # <-
                   env:
                     - name: JAX_COORDINATOR_ADDRESS # JOBSET-JOB-0-0.JOBSET
                       value: jaxdist-workers-0-0.jaxdist:8476

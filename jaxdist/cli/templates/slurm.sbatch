@@ -1,12 +1,13 @@
 #!/bin/bash
-# Trains on several nodes by SLURM, one process per GPU. From the repository's folder:
+# Trains on several nodes by SLURM, one process per GPU. From the folder that holds .venv:
 #
-#   sbatch experiments/launch/slurm.sbatch runs/a --config cifar10_lgrawa
+#   jaxdist launch --template slurm.sbatch > slurm.sbatch
+#   sbatch slurm.sbatch runs/a --config cifar10 --rule lgrawa --workers 8
 #
-# The first argument is the run's folder; the others go to experiments.train.
+# The first argument is the run's folder; the others go to `jaxdist train`.
 #
 # Not run by us: no cluster here (a test runs it with stand-ins for srun and scontrol). Change the
-# numbers below and how Python is found. All nodes must share the repository and the run's folder.
+# numbers below and how Python is found. All nodes must share the environment and the run's folder.
 #
 # The processes join by themselves: JAX reads SLURM_JOB_ID, SLURM_STEP_NODELIST, SLURM_NTASKS,
 # SLURM_PROCID and SLURM_LOCALID, which srun sets (a plain `python` in this script would be alone),
@@ -37,7 +38,7 @@ workdir=${1:?the folder of the run is needed}
 shift
 
 srun --label --kill-on-bad-exit=1 --cpus-per-task="$SLURM_CPUS_PER_TASK" \
-    python -m experiments.train --workdir "$workdir" "$@"
+    python -m jaxdist train --workdir "$workdir" "$@"
 status=$?
 
 # The same command resumes from the last checkpoint; summary.json is there once it is finished.

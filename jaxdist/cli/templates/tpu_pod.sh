@@ -1,9 +1,10 @@
 #!/bin/bash
-# Installs this repository on every host of a Cloud TPU slice and runs one command on all of them.
+# Installs jaxdist on every host of a Cloud TPU slice and runs one command on all of them.
 #
-#   experiments/launch/tpu_pod.sh install NAME ZONE
-#   experiments/launch/tpu_pod.sh run NAME ZONE python -m experiments.train \
-#       --config cifar10_lgrawa --workdir /mnt/runs/a
+#   jaxdist launch --template tpu_pod.sh > tpu_pod.sh
+#   bash tpu_pod.sh install NAME ZONE   # from a checkout of jaxdist
+#   bash tpu_pod.sh run NAME ZONE jaxdist train \
+#       --config cifar10 --rule lgrawa --workers 0 --workdir /mnt/runs/a
 #
 # Not run by us: no TPU here (a test runs it with a stand-in for gcloud). Before:
 #   gcloud compute tpus tpu-vm create NAME --zone=ZONE --accelerator-type=... --version=...
@@ -14,7 +15,7 @@
 # One process per host drives all its chips. `run` ends when all hosts have; start it in tmux. To
 # stop, send SIGTERM to one host: all save and end, and the same command resumes:
 #   gcloud compute tpus tpu-vm ssh NAME --zone=ZONE --worker=0 \
-#       --command='pkill -TERM -f experiments.train'
+#       --command='pkill -TERM -f "[j]axdist train"'
 set -euo pipefail
 
 PYTHON=3.11 # the images' own may be older than 3.11, which is needed
