@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from jaxdist import cli, recipes
+from jaxdist._compat import configs as old_configs
 from jaxdist.cli import flags
 
 if TYPE_CHECKING:
@@ -56,8 +57,13 @@ def main(argv: Sequence[str] | None = None) -> None:
         _sweep(argv, asked)
 
 
-def _expand(patterns: Sequence[str]) -> list[str]:
+def _expand(patterns: Sequence[str], workdir: Path | None = None, old: bool = True) -> list[str]:
     """The names that the patterns match, in order, each once.
+
+    Args:
+        patterns: names, patterns and files.
+        workdir: the folder of the sweep, which may show that it began with the names of 0.1.0.
+        old: whether patterns may match those names.
 
     Raises:
         ValueError: for a pattern that matches none.
@@ -65,7 +71,12 @@ def _expand(patterns: Sequence[str]) -> list[str]:
     if twice := [pattern for pattern in dict.fromkeys(patterns) if patterns.count(pattern) > 1]:
         raise ValueError(f"configs: {twice[0]!r} is given {patterns.count(twice[0])} times")
     names = recipes.available()
-    matches = [fnmatch.filter(names, pattern) or [pattern] for pattern in patterns]
+    patterns = [old_configs.of_path(pattern, names) for pattern in patterns]
+    matches = [
+        (old_configs.matches(each, names, workdir) if old else fnmatch.filter(names, each))
+        or [each]
+        for each in patterns
+    ]
     for (first, *_), pattern in zip(matches, patterns, strict=True):
         if first == pattern and set("*?[") & {*pattern} and not Path(pattern).exists():
             raise ValueError(f"configs: {pattern!r} matches no configuration; --list shows them")
@@ -94,7 +105,8 @@ class Job(NamedTuple):
 def _sweep(argv: Sequence[str], asked: argparse.Namespace) -> None:
     jobs: dict[str, Job] = {}
     choices = _choices("--rule", asked.rules), _choices("--algorithm", asked.algorithms)
-    for config, *chosen in itertools.product(_expand(asked.configs), *choices):
+    configs = _expand(asked.configs, asked.workdir, old=not (asked.rules or asked.algorithms))
+    for config, *chosen in itertools.product(configs, *choices):
         for name, job in _jobs(argv, config, asked.parts, *chosen):
             if name in jobs:
                 raise ValueError(

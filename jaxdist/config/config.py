@@ -8,6 +8,8 @@ from typing import Any, Literal
 
 import jax
 
+from jaxdist._compat import configs as old_configs
+from jaxdist._compat.table import VALUES as OLD_VALUES
 from jaxdist.checks import check_above, check_integer
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_plain
@@ -128,9 +130,9 @@ class Config:
     without a clock real processes take as many as they are fast."""
     round_steps: int = 1
     """Steps in one compiled program."""
-    overlap: Literal["inside", "devices"] = "inside"
+    overlap: Literal["inside", "devices", "beside"] = "inside"
     """Where averages that are used later are computed: in the steps' program, or on as many further
-    devices (on CPU the only way to overlap)."""
+    devices (on CPU the only way to overlap). "beside" is the deprecated name of "devices"."""
     local: Literal["vmap", "unroll"] = "vmap"
     """How the gradients of several workers on one device are computed."""
     mesh: Mesh = Mesh()
@@ -166,6 +168,7 @@ class Config:
     """Write the lines to this project of Weights & Biases as well."""
 
     def __post_init__(self):
+        object.__setattr__(self, "overlap", old_configs.value("overlap", self.overlap))
         least = {"batch_size": 1, "microbatches": 1, "steps": 1}
         for field in dataclasses.fields(self):
             value = getattr(self, field.name)
@@ -229,6 +232,7 @@ def from_plain(plain: Mapping[str, Any]) -> Config:
     nested = {"augment": Augment, "clock": Clock, "mesh": Mesh, "federated": Federated}
     read = {name: kind(**plain.get(name, {})) for name, kind in nested.items()}
     read |= {name: tuple(plain[name]) for name in ("start_prefix",) if name in plain}
+    read |= {name: new[plain[name]] for name, new in OLD_VALUES.items() if plain.get(name) in new}
     values: dict[str, Any] = {**plain, **parts, **read}
     return Config(**values)
 

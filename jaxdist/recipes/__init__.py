@@ -14,7 +14,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from jaxdist._compat import configs as old_configs
+
 if TYPE_CHECKING:
+    from jaxdist._compat.table import Recipe
     from jaxdist.config import Config
 
 __all__ = ["available", "load", "train"]
@@ -121,6 +124,10 @@ def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "
     from jaxdist.checks import local_path
     from jaxdist.config import Config, read_run
 
+    if name.endswith(".py"):
+        name = old_configs.of_path(name, available())
+    if (old := old_configs.replacement(name)) is not None:
+        return _of_old_name(old, rule, algorithm)
     path = local_path("config", name)
     if name.endswith((".py", ".json")) and not path.is_file():
         raise ValueError(f"config={name!r} is not a file: allowed is a file or a config's name")
@@ -135,6 +142,17 @@ def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "
         raise ValueError(f"config={name!r} does not set `config` to a jaxdist.config.Config")
     config = _with_algorithm(config, algorithm, getattr(module, "algorithms", {}))
     return _with_rule(config, rule, getattr(module, "rules", {}))
+
+
+def _of_old_name(old: "Recipe", rule: str | None, algorithm: str | None) -> "Config":
+    from jaxdist.config import read_component
+
+    config = dataclasses.replace(load(old.config, old.rule), **dict(map(read_component, old.parts)))
+    for flag, value in old.options:
+        slot, option = flag.split(".")
+        changed = dataclasses.replace(getattr(config, slot), **{option: value})
+        config = dataclasses.replace(config, **{slot: changed})
+    return _with_rule(_with_algorithm(config, algorithm, {}), rule, _module(old.config).rules)
 
 
 def _with_algorithm(
