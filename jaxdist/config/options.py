@@ -99,7 +99,10 @@ def fits(value: Any, annotation: Any) -> bool:
         return isinstance(value, Mapping) and all(
             fits(key, parts[0]) and fits(entry, parts[1]) for key, entry in value.items()
         )
-    return isinstance(value, list | tuple) and all(fits(entry, parts[0]) for entry in value)
+    if not isinstance(value, list | tuple):
+        return False
+    by_position = origin is tuple and Ellipsis not in parts and len(parts) == len(value)
+    return all(fits(entry, parts[i if by_position else 0]) for i, entry in enumerate(value))
 
 
 def freeze(value: Any) -> Any:
