@@ -1,6 +1,12 @@
-"""Several processes in one run: joining, the main one, waiting for each other."""
+"""Several processes in one run: joining, the main one, waiting for each other.
+
+The runtime's client, the CPU client and the detection of a TPU slice have no public names in JAX.
+They are imported only where several processes need them, so that a release of JAX that moves them
+cannot break a single-process run.
+"""
 
 import functools
+import importlib.util
 import ipaddress
 import itertools
 import os
@@ -10,10 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
-from jax._src import distributed, xla_bridge
-from jax._src.clusters.cloud_tpu_cluster import GceTpuCluster
 from jax.experimental import multihost_utils
-from jaxlib import _jax
 
 from jaxdist.checks import check_integer
 
@@ -54,7 +57,7 @@ def initialize() -> None:
     """
     given = {name: os.environ[name] for name in _JOIN if os.environ.get(name)}
     if not given:
-        if _tasks() > 1 or GceTpuCluster.is_env_present():
+        if _tasks() > 1 or _on_tpu_slice():
             _check_open_mpi()
             _join()
         return
@@ -75,9 +78,27 @@ def initialize() -> None:
     of_one_machine = {"coordinator_bind_address": bind, "initialization_timeout": JOINING}
     _join(address, int(num), int(index), **of_one_machine)
     if jax.config.values["jax_cpu_collectives_implementation"] == "gloo":
-        xla_bridge.register_backend_factory(
-            "cpu", functools.partial(_cpu_client, host), fail_quietly=False
-        )
+        from jax.extend.backend import register_backend_factory
+
+        register_backend_factory("cpu", functools.partial(_cpu_client, host), fail_quietly=False)
+
+
+def _on_tpu_slice() -> bool:
+    """Whether this machine is a host of a Cloud TPU slice, which it cannot be without libtpu."""
+    if "TPU_LIBRARY_PATH" not in os.environ and importlib.util.find_spec("libtpu") is None:
+        return False
+    from jax._src.clusters.cloud_tpu_cluster import GceTpuCluster
+
+    return GceTpuCluster.is_env_present()
+
+
+def _runtime_client() -> Any:
+    """The client of JAX's distributed runtime, or None in a single-process run."""
+    if not jax.distributed.is_initialized():
+        return None
+    from jax._src import distributed
+
+    return distributed.global_state.client
 
 
 def _is_own(host: str) -> bool:
@@ -89,8 +110,11 @@ def _is_own(host: str) -> bool:
 
 def _cpu_client(host: str) -> Any:
     """JAX's client of the CPU devices, with collectives that listen on `host`."""
-    of_runtime = distributed.global_state.client
-    return xla_bridge.make_cpu_client(_jax.make_gloo_tcp_collectives(of_runtime, hostname=host))
+    from jax._src import xla_bridge
+    from jaxlib import _jax
+
+    collectives = _jax.make_gloo_tcp_collectives(_runtime_client(), hostname=host)
+    return xla_bridge.make_cpu_client(collectives)
 
 
 def _join(
@@ -162,9 +186,7 @@ class Store:
     """
 
     def __init__(self, name: str):
-        # The runtime's client has no public name (jax 0.10), nor have the detection of a TPU slice
-        # and the CPU client above; this is the only file that knows of them.
-        self._client, self._name = distributed.global_state.client, name
+        self._client, self._name = _runtime_client(), name
         self._alone: dict[str, int] = {}  # where there is no runtime
 
     def increment(self, counter: str) -> int:

@@ -1,8 +1,11 @@
 """The training step, evaluation, and what a run writes down."""
 
+import builtins
 import dataclasses
+import inspect
 import json
 import logging
+import sys
 
 import jax
 import jax.numpy as jnp
@@ -529,9 +532,25 @@ def test_open_mpi_needs_an_address_from_version_5_on_and_no_more(monkeypatch):
 def test_a_host_of_a_tpu_slice_joins_as_jax_detects(monkeypatch):
     joined = []
     monkeypatch.setattr(multihost, "_join", lambda *where: joined.append(where))
-    monkeypatch.setattr(multihost.GceTpuCluster, "is_env_present", lambda: True)
+    detect = "jax._src.clusters.cloud_tpu_cluster.GceTpuCluster.is_env_present"
+    monkeypatch.setattr(detect, lambda: True)
+    monkeypatch.setenv("TPU_LIBRARY_PATH", "libtpu.so")
     multihost.initialize()
     assert joined == [()]
+
+
+def test_a_single_process_imports_no_private_module_of_jax(monkeypatch):
+    def public_only(name, *args):
+        assert not name.startswith(("jax._src", "jaxlib")), name
+        return __import__(name, *args)
+
+    monkeypatch.delenv("TPU_LIBRARY_PATH", raising=False)
+    monkeypatch.setitem(sys.modules, "libtpu", None)  # as if it were not installed
+    names = {"__builtins__": vars(builtins) | {"__import__": public_only}}
+    exec(inspect.getsource(multihost), names)
+    names["initialize"]()
+    store = names["Store"]("test")
+    assert [store.increment("a"), store.increment("a")] == [1, 2]
 
 
 def test_a_graph_that_does_not_fit_is_refused_before_a_file_is_written(tmp_path):
