@@ -10,6 +10,9 @@ from typing import Any, NoReturn
 import jax
 import numpy as np
 
+from jaxdist._compat import flags as old_flags
+from jaxdist._compat.table import UNUSED_OPTIONS
+
 LARGEST = 2**31 - 1
 """Of the integers of JAX, which have 32 bits."""
 
@@ -150,7 +153,8 @@ def check_choice(name: str, value: Any, allowed: tuple[Any, ...]) -> None:
 def check_unused(factory: Callable[..., Any], beside: str, **options: Any) -> None:
     """Raises a ValueError for an option that changes nothing beside another one.
 
-    At the factory's default it is no mistake; traced values pass.
+    At the factory's default it is no mistake; traced values pass. The rules that accepted such an
+    option in 0.1.0 give a `DeprecationWarning` instead.
 
     Args:
         factory: whose options they are.
@@ -170,7 +174,11 @@ def check_unused(factory: Callable[..., Any], beside: str, **options: Any) -> No
             continue
         if isinstance(value, jax.Array):  # of the parameters' type, by optax.inject_hyperparams
             usual = np.asarray(default, value.dtype)
-        if np.asarray(value) != usual:
+        if np.asarray(value) == usual:
+            continue
+        if factory.__module__.startswith("jaxdist.") and factory.__name__ in UNUSED_OPTIONS:
+            old_flags.ignored(f"{name}={value}", f"{factory.__name__} ignores it with {beside}")
+        else:
             raise ValueError(
                 f"{name}={value} changes nothing with {beside}: allowed is {default}, its default"
             )

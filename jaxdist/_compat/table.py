@@ -61,3 +61,23 @@ CONFIG_FOLDER = "experiments/configs"
 
 VALUES: dict[str, dict[str, str]] = {"overlap": {"beside": "devices"}}
 """Old values of the fields of `Config`, which are also flags."""
+
+_STUDY = "python -m experiments.studies.{}.run"
+
+COMMANDS: dict[str, str] = {
+    "jaxdist train": "",
+    "jaxdist sweep": "",
+    "jaxdist launch": "",
+    "jaxdist report": "--help --workdir --out --traceback",
+    "jaxdist sharpness": "--help --workdir --out --of --measures --examples --batch_size "
+    "--balanced --no-balanced --seed --traceback",
+    _STUDY.format("bad_workers"): "--help --workdir --seeds --attacks --steps",
+    _STUDY.format("generalization"): "--help --workdir --data --examples --seeds",
+    _STUDY.format("logistic"): "--help --workdir --passes --seed",
+    _STUDY.format("sample_complexity"): "--help --workdir --data --model --fractions --seeds "
+    "--steps --batch_size --learning_rate",
+}
+"""The commands of 0.1.0, which took a flag twice, with the flags that could be abbreviated."""
+
+UNUSED_OPTIONS = ("decoupled", "diloco", "lasgd", "lsgd", "streaming_diloco")
+"""The rules that took options without an effect in 0.1.0."""

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from jaxdist import recipes
+from jaxdist._compat import flags as old_flags
+from jaxdist._compat.table import COMMANDS as OLD_COMMANDS
 from jaxdist.cli import flags
 
 if TYPE_CHECKING:
@@ -20,7 +22,10 @@ T = TypeVar("T")
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser that knows no abbreviations, and refuses a flag that is given twice."""
+    """A parser that knows no abbreviations, and refuses a flag that is given twice.
+
+    The commands of 0.1.0 still accept both, with a `DeprecationWarning`.
+    """
 
     def __init__(self, **options: Any):
         super().__init__(allow_abbrev=False, **options)
@@ -28,12 +33,17 @@ class Parser(argparse.ArgumentParser):
     def parse_known_args(self, args=None, namespace=None):
         """As argparse's own, which `parse_args` calls too."""
         args = sys.argv[1:] if args is None else list(args)
+        args = old_flags.spelled_out(self.prog, args, self._option_string_actions)
         first = next((i for i, word in enumerate(args) if word.startswith("-")), len(args))
         positional = any(not action.option_strings for action in self._actions)
         try:
-            flags.split(args[first:] if positional else args)
+            repeated = flags.repeated(args[first:] if positional else args)
         except ValueError as error:
             self.error(str(error))
+        for name, times in repeated.items():
+            if self.prog not in OLD_COMMANDS:
+                self.error(f"--{name} is given {times} times; give it once")
+            old_flags.repeated(f"--{name}", times)
         return super().parse_known_args(args, namespace)
 
     def command(self, words: Sequence[str]) -> list[str]:
@@ -159,7 +169,7 @@ def load(
 
     Raises:
         ValueError: if there is no such configuration, part, factory or option, or a part is given
-            twice.
+            by its own flag too.
     """
     config = recipes.load(name, rule, algorithm)
 
@@ -168,7 +178,7 @@ def load(
     read = [read_component(part) for part in parts]
     for slot, _ in read:
         if (times := [each for each, _ in read].count(slot)) > 1:
-            raise ValueError(f"--with {slot}=... is given {times} times; give it once")
+            old_flags.repeated(f"--with {slot}=...", times)
         if {"rule": rule, "algorithm": algorithm}.get(slot) is not None:
             raise ValueError(f"--{slot} and --with {slot}=... are given: allowed is one of them")
     return dataclasses.replace(config, **dict(read))

@@ -4,6 +4,7 @@ tyro makes the values; here it is seen what was given, that it was given once, a
 several values, each of which is a configuration.
 """
 
+import collections
 import dataclasses
 import difflib
 import itertools
@@ -27,15 +28,31 @@ class Given(NamedTuple):
 
 
 def split(argv: Sequence[str]) -> list[Given]:
-    """Cuts a command line into flags.
+    """Cuts a command line into flags. Of one that is `repeated`, only the last is returned.
 
     Raises:
-        ValueError: for words before the first flag, and a flag that is given twice.
+        ValueError: for words before the first flag.
 
     Example:
         >>> split(["--rule.period", "4", "8", "--no-progress"])[1]
         Given(name='no_progress', word='--no-progress', values=[])
     """
+    flags = _all(argv)
+    last = {positive(given.name): given for given in flags}
+    return [each for each in flags if each.name in REPEATABLE or each is last[positive(each.name)]]
+
+
+def repeated(argv: Sequence[str]) -> dict[str, int]:
+    """How often each flag is given that should be given once and is not.
+
+    Raises:
+        ValueError: as `split`.
+    """
+    times = collections.Counter(positive(given.name) for given in _all(argv))
+    return {name: n for name, n in times.items() if n > 1 and name not in REPEATABLE}
+
+
+def _all(argv: Sequence[str]) -> list[Given]:
     flags: list[Given] = []
     for word in argv:
         if word.startswith("--") and len(word) > 2:
@@ -46,10 +63,6 @@ def split(argv: Sequence[str]) -> list[Given]:
             flags[-1].values.append(word)
         elif word != "-h":
             raise ValueError(f"{word!r} follows no flag: allowed are flags and their values")
-    names = [positive(given.name) for given in flags]
-    for name in dict.fromkeys(names):
-        if names.count(name) > 1 and name not in REPEATABLE:
-            raise ValueError(f"--{name} is given {names.count(name)} times; give it once")
     return flags
 
 

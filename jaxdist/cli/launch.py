@@ -13,6 +13,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from jaxdist._compat import flags as old_flags
 from jaxdist.cli import Parser
 from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
 from jaxdist.cli.flags import split
@@ -42,7 +43,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     if arguments.elastic:
         _check_elastic(parser, command)
     elif arguments.min_processes is not None:
-        parser.error("--min-processes would change nothing: it is for --elastic")
+        old_flags.ignored("--min-processes", "it is for --elastic")
     arguments.min_processes = arguments.min_processes or 1
     if arguments.min_processes > arguments.processes:
         parser.error(f"--min-processes {arguments.min_processes}: allowed are up to --processes")

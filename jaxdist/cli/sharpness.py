@@ -17,7 +17,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from jaxdist import cli
+from jaxdist import cli, formats
+from jaxdist._compat import flags as old_flags
 from jaxdist.reporting.folders import FILE, FOLDER, runs_in
 
 if TYPE_CHECKING:
@@ -105,7 +106,7 @@ def read_measures(texts: Sequence[str] | None) -> dict[str, dict[str, Any]]:
     """The measures asked for, with their options, by name; all without any.
 
     Raises:
-        ValueError: for an unknown measure or option, with the nearest name, and one given twice.
+        ValueError: for an unknown measure or option, with the nearest name.
     """
     from jaxdist.names import parse
     from jaxdist.sharpness import MEASURES
@@ -113,9 +114,7 @@ def read_measures(texts: Sequence[str] | None) -> dict[str, dict[str, Any]]:
     calls = parse(MEASURES, ", ".join(texts or MEASURES), "measure")
     names = [name for name, _ in calls]
     if twice := [name for name in names if names.count(name) > 1]:
-        raise ValueError(
-            f"measures: {twice[0]!r} is given {names.count(twice[0])} times; give it once"
-        )
+        old_flags.repeated(f"measures: {twice[0]!r}", names.count(twice[0]))
     return {name: DEFAULTS.get(name, {}) | options for name, options in calls}
 
 
@@ -166,9 +165,9 @@ def measure(
     settings = {name: getattr(args, name) for name in ("examples", "batch_size", "seed")}
     result = {"step": opened.step, "settings": settings | {"balanced": args.balanced}}
     path.parent.mkdir(exist_ok=True)
-    if (before := record.read_json(path)) and before | result == before:
+    if (before := record.read_json(path, "sharpness")) and before | result == before:
         result, values = before, before["points"]
-    result |= {"summary": record.read_json(folder / record.SUMMARY), "points": values}
+    result |= {"summary": record.read_json(folder / record.SUMMARY, "summary"), "points": values}
     result["headline"] = run.task.headline._asdict()
     initial = place(_initial(run, folder)) if "pac_bayes" in measures else None
     noise = jax.random.key(args.seed)
@@ -200,7 +199,7 @@ def measure(
                 one[which]["error"] = float(error)
             seconds = time.perf_counter() - began
             print(f"  {name:9} {which:22} {float(value):<12.5g} {seconds:6.1f} s", flush=True)
-        metrics.write_json(path, result)
+        metrics.write_json(path, formats.stamped("sharpness", result))
     return result
 
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from jaxdist import cli, recipes
 from jaxdist._compat import configs as old_configs
+from jaxdist._compat import flags as old_flags
 from jaxdist.cli import flags
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def _expand(patterns: Sequence[str], workdir: Path | None = None, old: bool = Tr
         ValueError: for a pattern that matches none.
     """
     if twice := [pattern for pattern in dict.fromkeys(patterns) if patterns.count(pattern) > 1]:
-        raise ValueError(f"configs: {twice[0]!r} is given {patterns.count(twice[0])} times")
+        old_flags.repeated(f"configs: {twice[0]!r}", patterns.count(twice[0]))
     names = recipes.available()
     patterns = [old_configs.of_path(pattern, names) for pattern in patterns]
     matches = [
@@ -123,6 +124,7 @@ def _sweep(argv: Sequence[str], asked: argparse.Namespace) -> None:
     from jaxdist.reporting import comparison
     from jaxdist.training import multihost, train
 
+    comparison.check_replaceable(asked.workdir)
     todo, timelines = _checked(jobs, seeds, asked.workdir), {}
     for (name, seed), config in todo.items():
         if multihost.is_main():
@@ -157,11 +159,11 @@ def _jobs(
     own = [alone(flag) for flag in given]
     named = ignored.given(own)
     if "seed" in named:
-        raise ValueError("--seed: a sweep trains with each of --seeds; write --seeds SEED SEED ...")
+        old_flags.ignored("--seed", "a sweep trains with each of --seeds SEED SEED ...")
     if {"bytes_budget", "rule.period"} <= {*named}:
-        where = named["rule.period"]
-        raise ValueError(f"{where} would change nothing: --bytes_budget chooses the period")
-    of_config = flags.counts(type(default), default)
+        old_flags.ignored(named["rule.period"], "--bytes_budget chooses the period")
+    unused = {"seed", "rule.period"} if "bytes_budget" in named else {"seed"}  # they make no grid
+    of_config = {n: c for n, c in flags.counts(type(default), default).items() if n not in unused}
     flags.check_single(given, {n: c for n, c in flags.counts(kind).items() if n not in of_config})
     for values, words in flags.grid(given, of_config):
         job = Job(cli.parse(kind, words, PROG), own)

@@ -126,7 +126,6 @@ def test_a_grid_is_compared(tmp_path, capsys):
 @pytest.mark.parametrize(
     ("words", "answer"),
     [
-        ("--configs digits --rule dpsgd --seed 3", "--seeds"),
         ("--configs digits --rule dpsgd --seeds 0 0", "--seeds=[0, 0]"),
         ("--configs digits --rule dpsgd --seeds", "--seeds"),
         (
@@ -140,10 +139,7 @@ def test_a_grid_is_compared(tmp_path, capsys):
         ("--configs digits --rule sgq", "did you mean 'sgp'?"),
         ("--configs digits --rule sgp --with rule=dppf", "allowed is one of them"),
         ("--configs digits --rule dpsgd average_gradients --rule.period 2", "no option"),
-        ("--configs digits --configs mnist", "--configs is given 2 times"),
-        ("--configs digits_mgrawa --bytes_budget 1e6 --rule.period 4", "--bytes_budget chooses"),
         ("--configs nope_*", "'nope_*' matches no configuration"),
-        ("--configs digits digits", "'digits' is given 2 times"),
         ("--configs digits --rule mgrawa local_sgd --rule.strength 1", "local_sgd, has no option"),
         # what comes out only when the last of the runs is built
         ("--configs digits fashion_mnist --data.path nowhere", "'digits'"),

@@ -456,17 +456,6 @@ def test_without_a_step_the_rule_counts_by_itself():
         (lambda: rules.slowmo("w", outer_lr=-1.0), r"outer_lr=-1.0"),
         (lambda: rules.lasgd("w", period=4, delay=5), r"delay=5"),
         (lambda: rules.lasgd("w", apply="add"), r"apply='add'"),
-        # without an effect beside the others
-        (lambda: rules.lasgd("w", mix=0.2), r"mix=0.2 changes nothing with apply='delta'"),
-        (lambda: rules.lsgd("w", local_period=4), r"local_period=4 changes nothing with groups=No"),
-        (lambda: rules.lsgd("w", local_strength=0.2), r"local_strength=0.2 .*allowed is 0.1"),
-        (lambda: rules.lsgd("w", local_prox=0.0), r"local_prox=0.0 changes nothing"),
-        (lambda: rules.diloco("w", outer=optax.sgd(1.0), momentum=0.5), r"momentum=0.5 changes"),
-        (lambda: rules.decoupled("w", outer=optax.sgd(1.0), outer_lr=1.0), r"outer_lr=1.0 changes"),
-        (
-            lambda: rules.streaming_diloco("w", outer=optax.sgd(1.0), outer_lr=1.0),
-            r"outer_lr=1.0 changes nothing with an `outer`",
-        ),
         (lambda: rules.dasgd("w", mix=2), r"mix=2"),
         (lambda: rules.overlap_local_sgd("w", pull=-0.1), r"pull=-0.1"),
         (lambda: rules.streaming_diloco("w", period=10), r"fragments=4: .* divisors of the period"),
