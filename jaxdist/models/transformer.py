@@ -53,11 +53,18 @@ def rotate(x: jax.Array) -> jax.Array:
 class Block(nnx.Module):
     """x + attention(norm(x)), then x + mlp(norm(x))."""
 
-    def __init__(self, width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs):
+    def __init__(
+        self, width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs, by_head=True
+    ):
         self.heads = heads
+        self.by_head = by_head
         self.rotary = rotary
         self.norm1 = nnx.LayerNorm(width, epsilon=1e-5, rngs=rngs)
-        self.qkv_by_head = layers.dense(width, 3 * width, rngs, deviation=DEVIATION)
+        qkv = layers.dense(width, 3 * width, rngs, deviation=DEVIATION)
+        if by_head:  # two names, so that weights of one layout are never loaded into the other
+            self.qkv_by_head = qkv
+        else:
+            self.qkv = qkv
         self.out = layers.dense(width, width, rngs, deviation=residual_deviation)
         self.norm2 = nnx.LayerNorm(width, epsilon=1e-5, rngs=rngs)
         self.up = layers.dense(width, mlp_ratio * width, rngs, deviation=DEVIATION)
@@ -66,14 +73,18 @@ class Block(nnx.Module):
 
     def __call__(self, x):
         x = layers.split_examples(x)
-        x = x + self.dropout(self.out(self.attend(self.qkv_by_head(self.norm1(x)))))
+        project = self.qkv_by_head if self.by_head else self.qkv
+        x = x + self.dropout(self.out(self.attend(project(self.norm1(x)))))
         x = layers.split_examples(x)
         x = x + self.dropout(self.down(jax.nn.gelu(self.up(self.norm2(x)))))
         return layers.split_examples(x)
 
     def attend(self, qkv):
         batch, length, _ = qkv.shape
-        q, k, v = jnp.unstack(qkv.reshape(batch, length, self.heads, 3, -1), axis=3)
+        if self.by_head:
+            q, k, v = jnp.unstack(qkv.reshape(batch, length, self.heads, 3, -1), axis=3)
+        else:
+            q, k, v = jnp.unstack(qkv.reshape(batch, length, 3, self.heads, -1), axis=2)
         if self.rotary:
             q, k = rotate(q), rotate(k)
         return causal_attention(q, k, v).reshape(batch, length, -1)
@@ -96,6 +107,7 @@ class Transformer(layers.Chain):
         remat,
         scan,
         rngs,
+        by_head=True,
     ):
         rotary = positions == "rotary"
         residual_deviation = DEVIATION / math.sqrt(2 * depth)
@@ -104,7 +116,9 @@ class Transformer(layers.Chain):
             None if rotary else layers.embedding(length, width, rngs, deviation=DEVIATION)
         )
         self.dropout = layers.dropout(dropout, rngs)
-        block = lambda: Block(width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs)
+        block = lambda: Block(
+            width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs, by_head
+        )
         self.remat = remat
         self.blocks: nnx.Module = (
             Scanned([block()] * depth, remat=remat)
@@ -169,6 +183,7 @@ def transformer(
     tied: bool = True,
     remat: bool = False,
     scan: bool = False,
+    qkv_layout: Literal["by_head", "concatenated"] = "by_head",
 ) -> Model:
     """A decoder-only Transformer: pre-norm blocks, causal attention, GELU.
 
@@ -192,6 +207,9 @@ def transformer(
             and a third more operations.
         scan: whether the blocks are one loop over stacked parameters, which compiles as one block
             does; the parameters' tree, their first values and dropout's draws are then others.
+        qkv_layout: the order of the attention projection's columns: "by_head" keeps each head's
+            query, key and value together, which tensor parallelism needs to shard them;
+            "concatenated" has all queries, then all keys, then all values, as in jaxdist 0.1.0.
 
     Returns:
         The `Model`: x int32 tokens [B, T] to logits [B, T, num_classes].
@@ -227,6 +245,7 @@ def transformer(
         checks.reject("heads", heads, f"divisors of the width ({width})")
     checks.check_fraction("dropout", dropout, "[0, 1)")
     checks.check_choice("positions", positions, ("learned", "rotary"))
+    checks.check_choice("qkv_layout", qkv_layout, ("by_head", "concatenated"))
     if positions == "rotary" and (width // heads) % 2:
         checks.reject(
             "heads",
@@ -247,5 +266,6 @@ def transformer(
             remat,
             scan,
             rngs,
+            by_head=qkv_layout == "by_head",
         )
     )

@@ -164,6 +164,31 @@ def _fill(sizes: list[int], most: int, number: int) -> list[int]:
     return parts
 
 
+def cumulative_cuts(sizes: list[int], number: int) -> list[int]:
+    """Where `number` runs of consecutive leaves begin, and where the last one ends.
+
+    Run p ends with the first leaf at which the cumulative size reaches (p + 1) / number of the
+    total, unless that would leave a run empty.
+
+    Example:
+        >>> cumulative_cuts([2, 2, 3], 2)
+        [0, 2, 3]
+    """
+    check_integer("fragments", number, 1, len(sizes), ", the number of leaves")
+    ends, cuts = np.cumsum(sizes), [0]
+    for p in range(1, number):
+        cut = int(np.searchsorted(ends, ends[-1] * p / number)) + 1
+        cuts.append(min(max(cut, cuts[-1] + 1), len(sizes) - (number - p)))
+    return [*cuts, len(sizes)]
+
+
+def cumulative_labels(params: Any, number: int) -> Any:
+    """A tree like `params` with the part of each leaf, by `cumulative_cuts` in the tree's order."""
+    leaves, treedef = jax.tree.flatten(params)
+    lengths = np.diff(cumulative_cuts([x.size for x in leaves], number))
+    return treedef.unflatten(np.repeat(np.arange(number), lengths).tolist())
+
+
 def _labelled(params, paths, number, labels) -> list[int]:
     if callable(labels):
         numbers = [labels(path) for path in paths]

@@ -11,6 +11,7 @@ from jaxdist.collectives import Axis
 from jaxdist.compression import Compressor
 from jaxdist.rules import base, mixing, turns
 from jaxdist.topology import Topology
+from jaxdist.topology.random_graphs import PAIRINGS
 
 ORDERS = ("atc", "cta")
 
@@ -128,6 +129,7 @@ def ad_psgd(
     period: int = 1,
     seed: int = 0,
     compress: str | Compressor | None = None,
+    pairing: Literal["xor", "circle"] = "xor",
 ) -> optax.GradientTransformationExtraArgs:
     """The random pairs of AD-PSGD as a deterministic schedule: d numbers sent.
 
@@ -142,9 +144,11 @@ def ad_psgd(
         period: steps from one averaging to the next.
         seed: decides the pairs.
         compress: how x travels, "int8" or "bf16"; None for as it is.
+        pairing: how workers are paired when their number is a power of two: "xor" (i with i xor r,
+            which sends less between TPU slices) or "circle" (round robin, as in jaxdist 0.1.0).
 
     Raises:
-        ValueError: if `period` < 1.
+        ValueError: if `period` < 1, or `pairing` is unknown.
 
     Example:
         >>> import jax, jaxdist
@@ -156,10 +160,11 @@ def ad_psgd(
         ad_psgd.py); the schedule is a reconstruction.
     """
     _check(axis, "cta", period)
+    checks.check_choice("pairing", pairing, PAIRINGS)
     wire = exchange.wire(compress, "ad_psgd")
 
     def syncs(num):
-        graphs = graphs_of.make(f"random_pairs(seed={seed})", num)
+        graphs = graphs_of.make(f"random_pairs(seed={seed}, pairing={pairing!r})", num)
         gap, which = mixing.gap_of_draws(graphs), turns.drawn(seed, len(graphs))
         rounds = [mixing.rounds_of(graph, gap) for graph in graphs]
         return turns.in_turn(axis, period, rounds, which, _acts(axis, "cta", wire))

@@ -1,7 +1,7 @@
 """NoLoCo: outer steps in random pairs, with no collective at all."""
 
 import functools
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -13,6 +13,7 @@ from jaxdist import topology as graphs_of
 from jaxdist.collectives import Axis
 from jaxdist.compression import Compressor
 from jaxdist.rules import base, turns
+from jaxdist.topology.random_graphs import PAIRINGS
 from jaxdist.trees import choose, wide
 
 
@@ -41,6 +42,7 @@ def noloco(
     coupling: float = 0.7,
     seed: int = 0,
     compress: str | Compressor | None = None,
+    pairing: Literal["xor", "circle"] = "xor",
 ) -> optax.GradientTransformationExtraArgs:
     """NoLoCo: DiLoCo's outer step within random pairs instead of over all workers.
 
@@ -63,9 +65,11 @@ def noloco(
         coupling: the pull to the pair's mean, in [0, 1]; the code read has it equal to `outer_lr`.
         seed: decides the pairs.
         compress: how z travels, "int8" or "bf16"; None for as it is.
+        pairing: how workers are paired when their number is a power of two: "xor" (i with i xor r,
+            which sends less between TPU slices) or "circle" (round robin, as in jaxdist 0.1.0).
 
     Raises:
-        ValueError: if `period` < 1, or a coefficient is outside its range.
+        ValueError: if `period` < 1, a coefficient is outside its range, or `pairing` is unknown.
 
     Example:
         >>> import jax, jaxdist
@@ -82,6 +86,7 @@ def noloco(
     checks.check_between("momentum", momentum, 0, 1)
     checks.check_between("coupling", coupling, 0, 1)
     checks.check_positive("outer_lr", outer_lr)
+    checks.check_choice("pairing", pairing, PAIRINGS)
     wire = exchange.wire(compress, "noloco")
 
     def init(params):
@@ -104,7 +109,7 @@ def noloco(
         return x, state._replace(slow=phi, momentum=m, metrics={"partner": partner})
 
     def syncs(num):
-        graphs = graphs_of.make(f"random_pairs(seed={seed})", num)
+        graphs = graphs_of.make(f"random_pairs(seed={seed}, pairing={pairing!r})", num)
         sources = np.array([graph.rounds[0] if num > 1 else [-1] for graph in graphs], np.int32)
         which = turns.drawn(seed, len(graphs))
         meet = functools.partial(turns.from_partner, axis, period, sources, which)

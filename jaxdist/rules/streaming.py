@@ -10,10 +10,11 @@ from jaxdist import checks, exchange
 from jaxdist.collectives import Axis
 from jaxdist.compression import Compressor
 from jaxdist.rules import base
-from jaxdist.rules.fragments import Fragments, Labels, LayerAxis
+from jaxdist.rules.fragments import Fragments, Labels, LayerAxis, cumulative_labels
 from jaxdist.trees import wide
 
 SCHEDULES = ("maxtext", "torchft")
+SPLITS = ("balanced", "cumulative")
 
 
 class StreamingState(NamedTuple):
@@ -52,6 +53,7 @@ def streaming_diloco(
     labels: Labels | None = None,
     layer_axis: LayerAxis = None,
     compress: str | Compressor | None = None,
+    split: Literal["balanced", "cumulative"] = "balanced",
 ) -> optax.GradientTransformationExtraArgs:
     """Streaming DiLoCo: fragments of the model take `diloco`'s outer step in turn.
 
@@ -91,6 +93,9 @@ def streaming_diloco(
             for a leaf that stacks none. Not together with `labels`.
         compress: how theta_p - x_i,p travels, as "int8" or "top_k(fraction=0.01)" (see
             `jaxdist.compression`), with error feedback; None for as it is.
+        split: how leaves are assigned to fragments: "balanced" makes the largest fragment as small
+            as possible; "cumulative" cuts at equal shares of the total size, as jaxdist 0.1.0 did,
+            and cannot be combined with `labels` or `layer_axis`.
 
     Raises:
         ValueError: if `period` is no multiple of `fragments`, `delay` not below their quotient, a
@@ -126,6 +131,12 @@ def streaming_diloco(
             f"labels={labels}, layer_axis={layer_axis}: allowed is one of them; the other None, "
             f"since a label is one fragment for a whole leaf"
         )
+    checks.check_choice("split", split, SPLITS)
+    if split == "cumulative" and (labels is not None or layer_axis is not None):
+        raise ValueError(
+            "split='cumulative' assigns whole leaves by size, so it cannot be combined with labels "
+            "or layer_axis; use split='balanced'"
+        )
     checks.check_between("mix", mix, 0, 1)
     checks.check_positive("outer_lr", outer_lr)
     checks.check_between("momentum", momentum, 0, 1)
@@ -136,6 +147,8 @@ def streaming_diloco(
     means = exchange.means(axis, compress, "changes")
 
     def cut(params):
+        if split == "cumulative":
+            return Fragments(params, fragments, cumulative_labels(params, fragments))
         return Fragments(params, fragments, labels, layer_axis)
 
     def init(params):

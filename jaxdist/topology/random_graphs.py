@@ -1,13 +1,16 @@
 """Communication graphs by name: random ones, the same for the same seed, and random pairs."""
 
 from collections.abc import Callable
+from typing import Literal
 
 import networkx as nx
 import numpy as np
 
-from jaxdist.checks import check_fraction, check_integer
+from jaxdist.checks import check_choice, check_fraction, check_integer
 from jaxdist.topology.coloring import circle
 from jaxdist.topology.core import Topology
+
+PAIRINGS = ("xor", "circle")
 
 _TRIES = 100
 
@@ -95,7 +98,13 @@ def small_world(
     return Topology.from_graph(graph, weights=weights, name=name)
 
 
-def random_pairs(num: int, *, seed: int = 0, weights: str = "metropolis") -> tuple[Topology, ...]:
+def random_pairs(
+    num: int,
+    *,
+    seed: int = 0,
+    weights: str = "metropolis",
+    pairing: Literal["xor", "circle"] = "xor",
+) -> tuple[Topology, ...]:
     """Perfect matchings, one after another, in which every pair exchanges once per cycle.
 
     num - 1 graphs in random order, each a single round; with an odd `num` there are num of them and
@@ -108,14 +117,17 @@ def random_pairs(num: int, *, seed: int = 0, weights: str = "metropolis") -> tup
         num: the number of workers.
         seed: of the order.
         weights: "metropolis", "best_constant" or "uniform" (see `Topology.from_graph`).
+        pairing: the matchings where `num` is a power of two: "xor" as above, or "circle" for the
+            round-robin matchings that all other sizes use (and that jaxdist 0.1.0 always used).
 
     Example:
         >>> [sorted(t.graph.edges) for t in random_pairs(4)]
         [[(0, 3), (1, 2)], [(0, 1), (2, 3)], [(0, 2), (1, 3)]]
     """
     check_integer("seed", seed, 0)
+    check_choice("pairing", pairing, PAIRINGS)
     rounds = circle(num) or [[]]
-    if num > 1 and num & (num - 1) == 0:
+    if pairing == "xor" and num > 1 and num & (num - 1) == 0:
         rounds = [[(i, i ^ r) for i in range(num) if i < i ^ r] for r in range(1, num)]
     topologies = []
     for r in np.random.default_rng(seed).permutation(len(rounds)):
