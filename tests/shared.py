@@ -19,6 +19,7 @@ NOT_IN_STEPS = (
     *("seed", "steps", "eval_every", "log_every", "checkpoint_every", "revive_every"),
     *("dataset", "shards", "way", "rule", "until", "start", "virtual_seconds", "batch_norm"),
     *("read_ahead", "read_processes", "tensorboard", "wandb", "elastic", "description"),
+    "resumed",
 )
 """What no step looks at. Fields that are not here, as those to come, are parts of a program."""
 NOT_IN_EVALUATIONS = tuple({*NOT_IN_STEPS} - {"seed", "dataset", "shards", "batch_norm"})

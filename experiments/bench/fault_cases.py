@@ -244,7 +244,7 @@ def _corrupt(bench: Bench, run: Running, trial: Trial) -> None:
         trial.outcome, trial.note = "harmless", str(path.relative_to(last))
         return
     trial.outcome, trial.seconds = "refused", round(time.monotonic() - began, 2)
-    match = re.search(r"checkpoint (\S+) cannot be restored .* to (start anew|go on from)", output)
+    match = re.search(r"checkpoint (\S+) cannot be restored .* Nothing was changed", output)
     if not match or Path(match[1]) != last:
         trial.wrong, trial.note = True, f"{last} is not named: {output[-3000:]}"
     shutil.rmtree(last)

@@ -76,6 +76,7 @@ def run(
     workdir.mkdir(parents=True, exist_ok=True)
     with Lock(workdir):
         lines = metrics.read(workdir / LEDGER)
+        metrics.check_format(workdir / SECONDS)
         if lines:
             _check_same(workdir, lines[0].get("of"), given)
         if len(lines) <= rounds:

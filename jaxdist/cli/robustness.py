@@ -17,7 +17,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from jaxdist import cli, explain, files, pictures
+from jaxdist import cli, explain, files, formats, pictures
 from jaxdist.adversarial import Ball, apgd, robust_curve
 from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
 from jaxdist.cli.sharpness import OF, points, runs_in
@@ -99,7 +99,7 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
         )
     settings = {name: getattr(args, name) for name in ("epsilon", "norm", "steps", "examples")}
     result = {"step": opened.step, "settings": settings, "accuracies": {}}
-    before = record.read_json(folder / FILE)
+    before = record.read_json(folder / FILE, "robustness")
     if before and before | {"accuracies": {}} == result:
         result = before
     x, ball, key = x.astype(np.float32) / 255, Ball(args.epsilon, args.norm), jax.random.key(0)
@@ -121,7 +121,7 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
             "cross_entropy": full.attacks["apgd_ce"],
             "curve": [each.robust for each in curve],
         }
-        metrics.write_json(folder / FILE, result)
+        metrics.write_json(folder / FILE, formats.stamped("robustness", result))
         print(f"{folder} {name}: {full.clean:.4f}, attacked {full.robust:.4f}", flush=True)
     return {name: result["accuracies"][name] for name in asked}
 

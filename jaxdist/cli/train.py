@@ -83,6 +83,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
 
     run = build(arguments.run)
     ignored.check(arguments.run, run, asked)
+    run = record.continued(given.workdir, run)
     finished = record.finished(given.workdir, run) is not None
     shown = {"progress": arguments.progress, "profile": arguments.profile}
     summary = train(run, given.workdir, **shown)

@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from jaxdist.clock import Timeline
 from jaxdist.config.clients import clocked, federated, rounds_within, seen
 from jaxdist.config.components import component
 from jaxdist.config.config import Augment, Config, Mesh, completed, read_run
+from jaxdist.config.inherited import inherited
 from jaxdist.config.optimizers import LOG_LINEAR, by_step
 from jaxdist.config.pace import is_bounded, pace
 from jaxdist.config.parts import layered, make_attack, make_model, make_task, noisy
@@ -47,6 +48,31 @@ def paced(
     config: Config, devices: Sequence[jax.Device] | None = None
 ) -> tuple[Run, Timeline | None]:
     """`build`, and the run's timeline on its virtual clock, None without one."""
+    run, timeline = _budgeted(config, devices)
+    resumed = functools.partial(_resumed, config, devices, run)
+    return dataclasses.replace(run, resumed=resumed), timeline
+
+
+def _resumed(
+    config: Config,
+    devices: Sequence[jax.Device] | None,
+    built: Run,
+    run: Run,
+    saved: Mapping[str, Any],
+) -> Run:
+    """`Run.resumed` of the run that was `built` from `config`.
+
+    Fields that the caller has replaced since then stay. If the task or the transformation is among
+    them, the run cannot be rebuilt, and comparing it with `saved` names the option to set.
+    """
+    names = [field.name for field in dataclasses.fields(run) if field.name != "resumed"]
+    own = {n: getattr(run, n) for n in names if getattr(run, n) is not getattr(built, n)}
+    if own.keys() & {"task", "tx", "description"} or (old := inherited(config, saved)) is config:
+        return run
+    return dataclasses.replace(build(old, devices), **own)
+
+
+def _budgeted(config: Config, devices: Sequence[jax.Device] | None) -> tuple[Run, Timeline | None]:
     if not config.workers:
         workers = max(jax.device_count() // config.devices_per_worker, 1)
         config = dataclasses.replace(config, workers=workers)

@@ -18,6 +18,7 @@ from jaxdist.data import make_augment
 from jaxdist.data.ahead import check_grain
 from jaxdist.names import lookup
 from jaxdist.training.portable import point_name
+from jaxdist.training.record import current_config
 from jaxdist.training.run import check_microbatches
 
 _NO_JSON = (json.JSONDecodeError, UnicodeDecodeError, RecursionError)
@@ -260,6 +261,6 @@ def read_run(file: Path) -> Config:
         ValueError: if the file is none, or as `from_plain`.
     """
     try:
-        return from_plain(json.loads(file.read_text())["config"])
+        return from_plain(current_config(json.loads(file.read_text()), file)["config"])
     except (*_NO_JSON, KeyError, TypeError, AttributeError):
         raise ValueError(f"{str(file)!r} is not the config.json of a run") from None

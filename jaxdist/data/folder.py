@@ -189,7 +189,7 @@ class FolderSource:
         if not self._skip:
             others = f" and {number - 1} more are" if number > 1 else " is"
             raise ValueError(
-                f"{first.file!r}{others} broken ({first.reason}): mend or remove it, or set "
+                f"{first.file!r}{others} broken ({first.reason}): repair it, move it aside, or set "
                 f"skip_broken=True, which takes the next image of the class"
             )
         log.warning(

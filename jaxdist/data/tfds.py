@@ -196,7 +196,7 @@ def _records(builder: Any, image_key: str, option: str, split: str) -> Any:
     except NotImplementedError as error:
         raise ValueError(
             f"name={builder.name!r} is prepared in a format that cannot be read at random; "
-            f"delete {str(builder.data_path)!r} and "
+            f"keep {str(builder.data_path)!r} under another name, and "
             + _how_to_prepare(builder.name, str(builder.data_dir_root))
         ) from error
     except ValueError as error:

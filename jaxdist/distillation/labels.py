@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from jaxdist import formats
 from jaxdist.checks import check_integer, local_path
 from jaxdist.data import Source
 from jaxdist.distillation.messages import TYPES
@@ -120,7 +121,7 @@ def write_labels(
         parts.append({name: each[: len(source) - start] for name, each in part.items()})
     arrays = {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
     arrays["log_probs"] = arrays["log_probs"].view(np.uint16)  # bfloat16, which npz does not know
-    texts = {"examples": fingerprint(source), **(about or {})}
+    texts = formats.stamped("labels", {"examples": fingerprint(source), **(about or {})})
     content: dict[str, Any] = {**arrays, **{name: np.array(text) for name, text in texts.items()}}
     stream = io.BytesIO()
     np.savez(stream, **content)
@@ -153,6 +154,7 @@ def read_labels(path: str | Path, source: Source, *, num_classes: int) -> SoftLa
                 arrays = dict(archive)
     except (OSError, EOFError, ValueError, TypeError, zipfile.BadZipFile, zlib.error) as error:
         raise ValueError(f"path={str(path)!r} cannot be read as soft labels: {error}") from None
+    arrays = formats.opened("labels", arrays, file)
     logits = arrays.get("log_probs", arrays.get("logits"))
     if logits is None:
         raise ValueError(f"path={str(path)!r} holds {sorted(arrays)}: allowed is one with logits")

@@ -11,6 +11,7 @@ import fcntl
 import functools
 import json
 import os
+import re
 import weakref
 import zlib
 from collections.abc import Mapping
@@ -20,12 +21,13 @@ from typing import Any
 import jax
 import numpy as np
 
+from jaxdist import formats
 from jaxdist.checks import local_path
 from jaxdist.federated.base import Tree
 from jaxdist.training.checkpoint import KEPT, check_same
 from jaxdist.training.run import Run
 
-_MAGIC = b"jaxdist clients 1\n"
+_MAGIC = b"jaxdist clients %d\n" % formats.VERSIONS["clients"]
 _HEADER = 1 << 16
 """Bytes in front of the rows."""
 
@@ -167,6 +169,8 @@ def check(path: str | Path, run: Run, initial: Tree) -> Path:
     with file.open("rb") as opened:
         head = opened.read(_HEADER)
     wrong = ValueError(f"store={str(path)!r} is no store of clients: allowed is one, or a new file")
+    if version := re.match(rb"jaxdist clients (\d+)\n", head):
+        formats.opened("clients", {formats.KEY: int(version[1])}, f"store={str(path)!r}")
     if not head.startswith(_MAGIC):
         raise wrong
     try:

@@ -1,5 +1,6 @@
 """Compares finished runs: one plot, one table, one JSON file."""
 
+import contextlib
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -7,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import clock, files, pictures
+from jaxdist import clock, files, formats, pictures
 from jaxdist.clock import Timeline
 from jaxdist.reporting import panels
 from jaxdist.reporting.seeds import spread
@@ -70,7 +71,9 @@ def write(
             logs[name] = [metrics.read(run / record.METRICS) for run in runs]
     if not summaries:
         raise ValueError(f"workdir={str(workdir)!r} holds no finished run: {', '.join(missing)}")
-    metrics.write_json(workdir / "comparison.json", summaries)
+    check_replaceable(workdir)
+    stamped = {name: formats.stamped("comparison", each) for name, each in summaries.items()}
+    metrics.write_json(workdir / "comparison.json", stamped)
     there = [
         workdir / name / f"seed_{seed}" for name, of in summaries.items() for seed in of["seeds"]
     ]
@@ -79,6 +82,18 @@ def write(
     files.write_atomically(workdir / "comparison.md", text)
     panels.overview(logs, workdir / "comparison.png", headline=headline)
     print(f"\n{text}\n{workdir / 'comparison.png'}")
+
+
+def check_replaceable(workdir: Path) -> None:
+    """Raises a ValueError if a newer jaxdist wrote the sweep's `comparison.json`.
+
+    Each entry carries the format version, because the top-level keys name the configurations.
+    """
+    path = workdir / "comparison.json"
+    with contextlib.suppress(OSError, json.JSONDecodeError, UnicodeDecodeError):
+        content = json.loads(path.read_text()) if path.is_file() else {}
+        for entry in [content, *content.values()] if isinstance(content, dict) else []:
+            formats.opened("comparison", entry, path)
 
 
 def summarize(runs: Sequence[Path], target: str | None = None) -> dict[str, Any]:
@@ -92,7 +107,7 @@ def summarize(runs: Sequence[Path], target: str | None = None) -> dict[str, Any]
     headline = common(runs)
     goal = None if target is None else targets.read(target, headline)
     summaries = [_summary(run, goal, headline) for run in runs]
-    config = json.loads((runs[0] / record.CONFIG).read_text())["config"]
+    config = record.read_config(runs[0] / record.CONFIG)["config"]
     steps = [summary["steps"] for summary in summaries]
     result: dict[str, Any] = {
         name: config[name] for name in ("rule", "algorithm") if name in config
@@ -192,7 +207,7 @@ def of_workers(summary: Mapping[str, Any], headline: Headline) -> dict[str, floa
 
 def _summary(run: Path, target: Target | None, headline: Headline) -> dict[str, Any]:
     """A run's summary, with what its workers have and what its lines have at the end."""
-    summary = json.loads((run / record.SUMMARY).read_text())
+    summary = record.read_json(run / record.SUMMARY, "summary")
     summary |= of_workers(summary, headline)
     lines = metrics.read(run / record.METRICS)
     for line in lines:

@@ -214,7 +214,7 @@ def _timelines(workdir: Path) -> Markup | None:
 
 
 def _sharpness(run: Run) -> Markup | None:
-    if (saved := record.read_json(run.folder / FOLDER / FILE)) is None:
+    if (saved := record.read_json(run.folder / FOLDER / FILE, "sharpness")) is None:
         return None
     show = lambda of: _number(of["value"], error=of.get("error")) if of else ""
     points, rows = saved["points"], []

@@ -47,7 +47,7 @@ def read(workdirs: Sequence[Path]) -> list[Run]:
     common = os.path.commonpath(roots)
     runs = []
     for folder in folders:
-        saved = record.read_json(folder / record.CONFIG)
+        saved = record.read_config(folder / record.CONFIG)
         if not isinstance(saved, dict) or not isinstance(saved.get("config"), dict):
             raise ValueError(f"{folder / record.CONFIG} has no 'config': it is not that of a run")
         lines = metrics.read(folder / record.METRICS)

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import files, sharpness
+from jaxdist import files, formats, sharpness
 from jaxdist.reporting.panels import dots
 from jaxdist.tasks import Headline
 from jaxdist.training import metrics
@@ -52,7 +52,8 @@ def write_comparison(folder: Path, results: Mapping[Path, Result]) -> None:
     for part in ("mean", "worker", "center"):
         values = {name: _of_runs(runs, part) for name, runs in groups.items()}
         parts[part] = {name: each for name, each in values.items() if each}
-    metrics.write_json(folder / "sharpness.json", parts)
+    formats.check_file("sharpness", folder / "sharpness.json")
+    metrics.write_json(folder / "sharpness.json", formats.stamped("sharpness", parts))
     heads = {
         "mean": "At the mean of the workers",
         "worker": "At the workers, the mean over them",

@@ -16,6 +16,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from jaxdist import formats
+from jaxdist.training import migration
 from jaxdist.training.faults import LostProcessError
 from jaxdist.training.resize import make_resize, with_workers
 from jaxdist.training.run import Run
@@ -40,6 +42,15 @@ OF_ELASTIC = ("workers", "base_workers", "rescale")
 """Keys that may change besides in an elastic run."""
 
 _NOTE = {"config": dict, "digest": list, "workers": int, "log": dict}
+
+_LOST = ("DATA_LOSS", "OUT_OF_RANGE", "NOT_FOUND")
+"""TensorStore's status codes for a file that is corrupt, truncated or missing."""
+
+log = logging.getLogger(__name__)
+
+
+class _DamagedError(ValueError):
+    """A checkpoint fails one of its own checks."""
 
 
 class Checkpoints:
@@ -88,39 +99,49 @@ class Checkpoints:
             step: of a complete checkpoint; None for the last one.
 
         Raises:
-            ValueError: if the checkpoint is damaged, or is of another configuration. Nothing on
-                disk is changed.
+            ValueError: if the checkpoint is damaged, was written by a newer jaxdist, or is of
+                another configuration. Nothing on disk is changed.
         """
         step, run = self._some(step), self._run
-        note = self.note(step)
+        version, note = self._note(step)
         check_same(note["config"], run, f"checkpoint {self._directory / str(step)}")
         saved = note["workers"]
         template = abstract(run) if saved == run.workers.num else with_workers(run, saved)
-        with self._readable(step):
-            items = _orbax().args.Composite(state=_orbax().args.StandardRestore(_items(template)))
+        stored = migration.stored_state(template) if version == 1 else template
+        if version == 1 and run.resumed is None:
+            _warn_of_changed_defaults(run, self._directory / str(step))
+        with self._readable(step, "state"):
+            items = _orbax().args.Composite(state=_orbax().args.StandardRestore(_items(stored)))
             state = TrainState(**self._manager.restore(step, args=items)["state"])
             if _digest(state) != note["digest"]:
-                raise ValueError("its numbers are not the ones that were saved")
+                raise _DamagedError("its numbers are not the ones that were saved")
+        if version == 1:
+            state = migration.current_state(state, template)
         return state if saved == run.workers.num else make_resize(run, saved)(state)
 
     def note(self, step: int | None = None) -> dict[str, Any]:
         """A checkpoint's note, without the state; of the last one without a step.
 
         Raises:
-            ValueError: if it is damaged.
+            ValueError: if it is damaged, or was written by a newer jaxdist.
         """
-        step, args = self._some(step), _orbax().args
-        with self._readable(step):
+        return self._note(self._some(step))[1]
+
+    def _note(self, step: int) -> tuple[int, dict[str, Any]]:
+        """A checkpoint's format version, and its note in the current format."""
+        args = _orbax().args
+        with self._readable(step, "note"):
             items = args.Composite(note=args.JsonRestore())
             note = self._manager.restore(step, args=items)["note"]
-            if lacking := [key for key in _NOTE if key not in note]:
-                raise ValueError(f"another version of jaxdist saved it: it has no {lacking[0]!r}")
-            if odd := [key for key, kind in _NOTE.items() if not isinstance(note[key], kind)]:
-                raise ValueError(f"its note is none that was saved: {', '.join(odd)}")
-            content = {key: note[key] for key in _NOTE}
-            if note["checksum"] != checksum(content):
-                raise ValueError("its note is not the one that was saved")
-        return content
+            formats.opened("checkpoint", note, f"checkpoint {self._directory / str(step)}")
+            if not isinstance(note, dict) or note.pop("checksum", None) != checksum(note):
+                raise _DamagedError("its note is not the one that was saved")
+            version = note.get(formats.KEY, 1 if "told" in note else 2)
+            if version == 1:
+                note |= {"log": note["told"], "config": migration.pinned(note["config"])}
+            if odd := [key for key, kind in _NOTE.items() if not isinstance(note.get(key), kind)]:
+                raise ValueError(f"its note has no valid {', '.join(odd)}")
+        return version, {key: note[key] for key in _NOTE}
 
     def save(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
         """Starts to save; returns as soon as the state's memory may be reused.
@@ -140,6 +161,7 @@ class Checkpoints:
             "workers": self._run.workers.num,
             "log": dict(counts),
         }
+        note = formats.stamped("checkpoint", note)
         note["checksum"] = checksum(note)
         items = args.Composite(state=args.StandardSave(_items(state)), note=args.JsonSave(note))
         self._saves.start(step, items)
@@ -182,19 +204,54 @@ class Checkpoints:
         return ocp.CheckpointManager(self._directory, options=options)
 
     @contextlib.contextmanager
-    def _readable(self, step: int) -> Iterator[None]:
+    def _readable(self, step: int, item: str) -> Iterator[None]:
         """Turns whatever goes wrong in reading into one error that names the checkpoint."""
         try:
             with _quiet():
                 yield
+        except formats.NewerFormatError:
+            raise
         except Exception as error:
+            folder = self._directory / str(step)
             earlier = [s for s in steps_in(self._directory) if s < step]
-            instead = f"go on from step {earlier[-1]}" if earlier else "start anew"
+            instead = f"resume from step {earlier[-1]}" if earlier else "restart from step 0"
+            advice = (
+                f"It is damaged: move it out of {self._directory.name}/ to {instead}"
+                if _is_damage(error, folder / item)
+                else "It may be intact, so keep it: check that its files are readable, and that "
+                "the model, optimizer and rule are the ones that saved it"
+            )
             reason = next(iter(str(error).splitlines()), type(error).__name__)
             raise ValueError(
-                f"checkpoint {self._directory / str(step)} cannot be restored "
-                f"({reason[:120]}). Nothing was changed; remove that directory to {instead}"
+                f"checkpoint {folder} cannot be restored ({reason[:120]}). Nothing was changed. "
+                f"{advice}"
             ) from None
+
+
+def _is_damage(error: BaseException | None, item: Path) -> bool:
+    """Whether a failure to read `item` proves damage, rather than a mismatch or an I/O problem."""
+    try:
+        item.stat()
+    except OSError as missing:
+        return isinstance(missing, FileNotFoundError)
+    while error is not None:
+        if isinstance(error, _DamagedError | json.JSONDecodeError | UnicodeDecodeError):
+            return True
+        if str(error).startswith(_LOST):
+            return True
+        error = error.__cause__ or error.__context__
+    return False
+
+
+def _warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
+    """A run that was assembled in Python cannot be rebuilt with the defaults of 0.1.0."""
+    if options := migration.options_to_pass(run.rule, abstract(run).params):
+        log.warning(
+            "checkpoint %s was saved by jaxdist 0.1.0, whose defaults differed: to continue it "
+            "unchanged, the run must be built with %s",
+            checkpoint,
+            " and ".join(options),
+        )
 
 
 def steps_in(directory: Path) -> list[int]:
@@ -211,21 +268,27 @@ def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
         ValueError: if they differ in more than `MAY_CHANGE` and, for an elastic run, `OF_ELASTIC`;
             it names the keys and both values.
     """
-    old, new = _flat(run.completed(saved)), _flat(run.description)
-    may_change = MAY_CHANGE + OF_ELASTIC * run.elastic
-    differences = [
+    old, new = run.completed(saved), run.description
+    if found := differences(old, new, MAY_CHANGE + OF_ELASTIC * run.elastic):
+        several = "workers" in old and old["workers"] != new.get("workers")
+        hint = ", or base_workers for another number of workers" * (several and not run.elastic)
+        raise ValueError(
+            f"{where} is of another configuration ({'; '.join(found)}). Nothing was changed; "
+            f"use another workdir, or the configuration that it was made with{hint}"
+        )
+
+
+def differences(
+    there: Mapping[str, Any], here: Mapping[str, Any], may_change: Sequence[str] = ()
+) -> list[str]:
+    """The keys in which two configurations differ, each with both values."""
+    old, new = _flat(there), _flat(here)
+    return [
         f"{key}: {_shown(old, key)} there, {_shown(new, key)} here"
         for key in sorted(old | new)
         if not _may_change(key, old, new, may_change)
         and old.get(key) != new.get(key)  # what is None is as if it were not there
     ]
-    if differences:
-        several = "workers" in old and old["workers"] != new.get("workers")
-        hint = ", or base_workers for another number of workers" * (several and not run.elastic)
-        raise ValueError(
-            f"{where} is of another configuration ({'; '.join(differences)}). Nothing was changed; "
-            f"use another workdir, or the configuration that it was made with{hint}"
-        )
 
 
 def _may_change(key: str, old: Mapping, new: Mapping, keys: Sequence[str]) -> bool:

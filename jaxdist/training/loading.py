@@ -146,5 +146,6 @@ def load(workdir: str | Path, run: Run, *, step: int | None = None) -> Loaded:
     if step is not None and step not in there:
         kept = ", ".join(map(str, there))
         raise ValueError(f"step={step}: allowed are the checkpoints that are kept, {kept}")
+    run = record.continued(workdir, run)
     with Checkpoints(folder, run) as checkpoints:
         return Loaded(run, checkpoints.restore(step))

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
+from jaxdist import formats
 from jaxdist.files import replaceable
 
 LOCK = "lock.json"
@@ -43,7 +44,8 @@ class Lock:
     """
 
     def __init__(self, workdir: Path):
-        self._path, self._own = workdir / LOCK, json.dumps(_this_process())
+        self._path = workdir / LOCK
+        self._own = json.dumps(formats.stamped("lock", _this_process()))
         self._ended = threading.Event()
         self._lost = False
 
@@ -112,8 +114,8 @@ class Lock:
         while not alive and (left := deadline - time.monotonic()) > 0:
             if not warned:
                 log.warning(
-                    "%s has this workdir: waiting %.0f s whether it lives (if it does not, "
-                    "removing %s saves the wait)",
+                    "%s has this workdir: waiting %.0f s whether it lives (if you know that "
+                    "it has ended, moving %s aside saves the wait)",
                     *(_named(owner), left, self._path),
                 )
                 warned = True
@@ -129,8 +131,8 @@ class Lock:
     def _read(self, file: IO[str]) -> dict[str, Any]:
         """Who has the lock; nobody is named by an empty file, which is just being written."""
         text = file.read()
-        with contextlib.suppress(ValueError):
-            owner = json.loads(text or "{}")
+        with contextlib.suppress(json.JSONDecodeError):
+            owner = formats.opened("lock", json.loads(text or "{}"), self._path)
             if isinstance(owner, dict) and (not text or owner.keys() == _this_process().keys()):
                 return owner
         raise ValueError(f"{self._path} is not what a run writes; nothing was changed")

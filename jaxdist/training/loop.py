@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from jaxdist import formats
 from jaxdist.training import multihost, plots, record, targets
 from jaxdist.training.advance import make_advance
 from jaxdist.training.checkpoint import Checkpoints
@@ -39,7 +40,8 @@ def train(
     Returns:
         The summary: "rule", "workers", "steps", what `make_evaluate` gives at the end (as
         "test_accuracy" and "consensus_distance"), "bytes_sent_per_worker", "seconds", on a virtual
-        clock "virtual_seconds" and, if `run.until` is reached, that as "until".
+        clock "virtual_seconds" and, if `run.until` is reached, that as "until". It equals
+        `summary.json`, including that file's version, "jaxdist_format".
 
     Raises:
         ValueError: if the workdir cannot be written, is in use by another run, holds what a run of
@@ -55,6 +57,7 @@ def train(
     """
     with contextlib.ExitStack() as stack:
         interrupt = stack.enter_context(Interrupt())
+        run = record.continued(workdir, run)
         workdir, lock = stack.enter_context(record.claimed(workdir, run))
         if (summary := record.finished(workdir, run)) is not None:
             return summary
@@ -106,6 +109,7 @@ def train(
         }
         if run.until is not None and run.until.reached(result):
             summary["until"] = str(run.until)
+        summary = formats.stamped("summary", summary)
     if main:
         plots.draw(workdir / record.METRICS, workdir / record.PLOTS, run.task.headline)
         write_json(workdir / record.SUMMARY, summary)

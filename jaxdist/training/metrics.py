@@ -4,12 +4,13 @@ import contextlib
 import json
 import math
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from jaxdist import formats
 from jaxdist.files import naming, replaceable, write_atomically
 
 Line = dict[str, Any]
@@ -19,16 +20,31 @@ def read(path: Path) -> list[Line]:
     """The lines of a metrics file; none if there is no file, without a last line torn off midway.
 
     Raises:
-        ValueError: if a line before the last one is no JSON object.
+        ValueError: if a line before the last one is no JSON object, or a newer jaxdist wrote it.
     """
     lines = path.read_text().split("\n") if path.exists() else []
     complete, parsed = lines[:-1], []  # what follows the last newline was never finished
     for number, text in enumerate(complete, 1):
         try:
-            parsed.append(dict(json.loads(text)))
+            line = dict(json.loads(text))
         except (ValueError, TypeError):
             raise ValueError(f"{path}:{number} is no JSON object: {text[:80]!r}") from None
+        parsed.append(formats.opened("log", line, path))
     return parsed
+
+
+def check_format(path: Path) -> None:
+    """Raises a ValueError if a newer jaxdist wrote the file; only its first line is read."""
+    with contextlib.suppress(OSError, json.JSONDecodeError, UnicodeDecodeError):
+        if path.is_file():
+            with path.open() as file:
+                formats.opened("log", json.loads(file.readline()), path)
+
+
+def write_lines(path: Path, lines: Sequence[Line]) -> None:
+    """Replaces a file by these lines; the first one carries the file's format version."""
+    lines = [formats.stamped("log", line) for line in lines[:1]] + [*lines[1:]]
+    write_atomically(path, "".join(f"{json.dumps(line)}\n" for line in lines))
 
 
 class MetricsWriter:
@@ -50,7 +66,7 @@ class MetricsWriter:
     def __init__(self, path: Path, step: int = 0):
         path = replaceable(path)  # who reads from a pipe waits for ever
         kept = [line for line in read(path) if _step(path, line) <= step]
-        write_atomically(path, "".join(f"{json.dumps(line)}\n" for line in kept))
+        write_lines(path, kept)
         self.last: Line = kept[-1] if kept else {}
         self._path = path
         self._file = path.open("ab", buffering=0)  # what is not written is not kept for later
@@ -62,7 +78,9 @@ class MetricsWriter:
             OSError: if it cannot be written, with the file's name; no part of it is left there.
         """
         self.last = {key: plain(value) for key, value in line.items()}
-        self._append(f"{json.dumps(self.last, allow_nan=False)}\n".encode())
+        is_first = self._file.seek(0, os.SEEK_END) == 0
+        stored = formats.stamped("log", self.last) if is_first else self.last
+        self._append(f"{json.dumps(stored, allow_nan=False)}\n".encode())
 
     def close(self) -> None:
         self._file.close()

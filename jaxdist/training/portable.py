@@ -20,6 +20,7 @@ import jax.numpy as jnp
 import numpy as np
 from flax.traverse_util import unflatten_dict
 
+from jaxdist import formats
 from jaxdist.checks import local_path
 from jaxdist.files import write_atomically
 from jaxdist.training.published import HUB, WEIGHTS, fetch, renamed
@@ -116,7 +117,8 @@ def write(path: str | Path, model: Portable, *, force: bool = False) -> None:
         ([1.0, 1.0], {'of': 'an example'}, True)
     """
     path = check_free(path, force=force)
-    write_atomically(path, _FORMATS[path.suffix][0](model))
+    about = model.about | {formats.KEY: str(formats.VERSIONS["export"])}  # metadata must be text
+    write_atomically(path, _FORMATS[path.suffix][0](model._replace(about=about)))
 
 
 def check_free(path: str | Path, *, force: bool = False) -> Path:
@@ -155,8 +157,11 @@ def read(source: str | Path) -> Portable:
     try:
         path = fetch(str(source)) if on_hub else Path(source)
         model = _FORMATS[path.suffix][1](path)
+        model = model._replace(about=formats.opened("export", model.about, path))
         ours = all(name.partition("/")[0] in (PARAMS, STATE) for name in model.leaves)
         return model if ours else Portable(renamed(model.leaves), {})
+    except formats.NewerFormatError:
+        raise
     except Exception as error:
         why = next(iter(str(error).splitlines()), type(error).__name__)[:200]
         raise ValueError(f"file={str(source)!r} cannot be read ({why})") from None
@@ -203,6 +208,7 @@ def _of_npz(path: Path) -> Portable:
     with np.load(path, allow_pickle=False) as file:
         leaves = {name: file[name] for name in file.files}
     about = json.loads(leaves.pop(_ABOUT, np.array("{}")).item())
+    formats.opened("export", about, path)  # before anything in it is interpreted
     for name, kind in json.loads(about.pop(_TYPES, "{}")).items():
         leaves[name] = leaves[name].view(jnp.dtype(kind))
     return Portable(leaves, about)

@@ -3,6 +3,7 @@
 import contextlib
 import importlib.metadata
 import json
+import logging
 import platform
 import subprocess
 import tempfile
@@ -12,11 +13,12 @@ from typing import Any
 
 import jax
 
+from jaxdist import formats
 from jaxdist._version import __version__
 from jaxdist.checks import local_path
 from jaxdist.tasks import ACCURACY, Headline
-from jaxdist.training import multihost
-from jaxdist.training.checkpoint import check_same, steps_in
+from jaxdist.training import metrics, migration, multihost
+from jaxdist.training.checkpoint import check_same, differences, steps_in
 from jaxdist.training.lock import SILENCE, Lock
 from jaxdist.training.metrics import write_json
 from jaxdist.training.run import Run
@@ -25,6 +27,8 @@ CONFIG, METRICS, SUMMARY = "config.json", "metrics.jsonl", "summary.json"
 CHECKPOINTS, PLOTS, TENSORBOARD = "checkpoints", "plots", "tensorboard"
 PROFILE, WANDB = "profile", "wandb.json"
 _TRACKED = ("project", "id")
+
+log = logging.getLogger(__name__)
 
 
 @contextlib.contextmanager
@@ -65,20 +69,55 @@ def check_free(path: Path, run: Run) -> None:
 
     Raises:
         ValueError: if a run of another configuration has been trained there, or the run writes to
-            another project of Weights & Biases.
+            another project of Weights & Biases, or a newer jaxdist wrote one of its files.
     """
-    if (there := read_json(path / CONFIG)) is not None:
-        config = there.get("config") if isinstance(there, dict) else None
-        if not isinstance(config, dict):
-            raise ValueError(f"{path / CONFIG} is not what a run writes; nothing was changed")
-        if (path / SUMMARY).exists() or steps_in(path / CHECKPOINTS):
-            check_same(config, run, f"workdir {str(path)!r}")
-            _check_tracked(path, run)
+    if (config := _trained_config(path)) is not None:
+        run = run if run.resumed is None else run.resumed(run, config)
+        check_same(config, run, f"workdir {str(path)!r}")
+        _check_tracked(path, run)
+    metrics.check_format(path / METRICS)
+    formats.check_file("summary", path / SUMMARY)
+    formats.check_file("wandb", path / WANDB)
+
+
+def continued(workdir: str | Path, run: Run) -> Run:
+    """The run as it continues in a folder: a run begun by jaxdist 0.1.0 keeps its old defaults.
+
+    Raises:
+        ValueError: if a newer jaxdist wrote the folder's `config.json`.
+    """
+    path = local_path("workdir", workdir)
+    try:
+        config = _trained_config(path)
+    except formats.NewerFormatError:
+        raise
+    except (OSError, ValueError):  # `claimed` reports it, at all processes
+        return run
+    if config is None or run.resumed is None:
+        return run
+    resumed = run.resumed(run, config)
+    if resumed is not run and multihost.is_main():
+        log.warning(
+            "%s keeps the settings it began with, the defaults of jaxdist 0.1.0: %s",
+            path,
+            "; ".join(differences(resumed.description, run.description)),
+        )
+    return resumed
+
+
+def _trained_config(path: Path) -> dict[str, Any] | None:
+    """The configuration in a folder that holds a checkpoint or a summary, else None."""
+    if (there := read_config(path / CONFIG)) is None:
+        return None
+    config = there.get("config") if isinstance(there, dict) else None
+    if not isinstance(config, dict):
+        raise ValueError(f"{path / CONFIG} is not what a run writes; nothing was changed")
+    return config if (path / SUMMARY).exists() or steps_in(path / CHECKPOINTS) else None
 
 
 def _check_tracked(path: Path, run: Run) -> None:
     """Makes sure that what a run wrote to Weights & Biases goes on there."""
-    if run.wandb is None or (tracked := read_json(path / WANDB)) is None:
+    if run.wandb is None or (tracked := read_json(path / WANDB, "wandb")) is None:
         return
     if not isinstance(tracked, dict) or not all(isinstance(tracked.get(k), str) for k in _TRACKED):
         raise ValueError(f"{path / WANDB} is not what a run writes; nothing was changed")
@@ -98,12 +137,13 @@ def begin(workdir: Path, run: Run, start: int) -> None:
     if run.start is not None:  # when it goes on nothing is read again
         before = (read_json(workdir / CONFIG) or {}).get("start")
         described["start"] = run.start.about if start == 0 else before
-    write_json(workdir / CONFIG, described)
+    write_json(workdir / CONFIG, formats.stamped("config", described))
 
 
 def finished(workdir: Path, run: Run) -> dict[str, Any] | None:
     """The summary of this very run if it is in the workdir already, else None."""
     summary = read_json(workdir / SUMMARY)
+    formats.opened("summary", summary, workdir / SUMMARY)
     if not isinstance(summary, dict):
         return None
     reached = run.until is not None and summary.get("until") == str(run.until)
@@ -132,17 +172,46 @@ def describe(run: Run) -> dict[str, Any]:
 
 def headline(workdir: Path) -> Headline:
     """What the models of a workdir's run are compared by: accuracy if it is not recorded."""
-    there = (read_json(workdir / CONFIG) or {}).get("headline")
+    there = (read_config(workdir / CONFIG) or {}).get("headline")
     return ACCURACY if there is None else Headline(**there)
 
 
-def read_json(path: Path) -> Any:
+def read_config(path: Path) -> Any:
+    """The content of a run's `config.json` in the current format; None if there is no file."""
+    return current_config(read_json(path), path)
+
+
+def current_config(content: Any, path: Path) -> Any:
+    """The content of the `config.json` at `path`, of any format version, in the current format.
+
+    Raises:
+        ValueError: if a newer jaxdist wrote it.
+    """
+    content = formats.opened("config", content, path)
+    if not isinstance(content, dict) or not isinstance(content.get("config"), dict):
+        return content
+    if "versions" in content and "headline" not in content:  # format 1
+        return content | {"config": migration.pinned(content["config"])}
+    return content
+
+
+def read_json(path: Path, kind: str | None = None) -> Any:
+    """The content of a JSON file; None if there is no file.
+
+    Args:
+        path: the file.
+        kind: a key of `formats.VERSIONS`, to check the file's format version and leave it out.
+
+    Raises:
+        ValueError: if it is not JSON, or a newer jaxdist wrote it.
+    """
     try:
-        return json.loads(path.read_text())
+        content = json.loads(path.read_text())
     except FileNotFoundError:
         return None
     except ValueError as error:
         raise ValueError(f"{path} is no JSON file: {error}; nothing was changed") from None
+    return content if kind is None else formats.opened(kind, content, path)
 
 
 def _commit() -> str | None:

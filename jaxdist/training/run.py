@@ -78,6 +78,9 @@ class Run:
             equal one, but for what `checkpoint.MAY_CHANGE` names.
         completed: `completed(description)`, that of a run which began with an earlier version as
             this one describes it: with the defaults of what has come since.
+        resumed: `resumed(run, description)` rebuilds the run with the earlier defaults that a saved
+            run of that description began with, or returns it as it is; None if it cannot be
+            rebuilt.
 
     Raises:
         ValueError: for a value that is not allowed, or a batch larger than a worker's shard.
@@ -114,6 +117,7 @@ class Run:
     elastic: bool = False
     description: dict[str, Any] = dataclasses.field(default_factory=dict)
     completed: Callable[[Mapping[str, Any]], Mapping[str, Any]] = dict
+    resumed: Callable[["Run", Mapping[str, Any]], "Run"] | None = None
 
     def __post_init__(self):
         least = {"batch_size": 1, "steps": 1, "log_every": 1, "eval_every": 0}

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from jaxdist import formats
 from jaxdist.training import record
 from jaxdist.training.metrics import scalars, write_json
 from jaxdist.training.run import Run
@@ -27,9 +28,9 @@ class WandbWriter:
         import wandb
 
         path = workdir / record.WANDB
-        if (tracked := record.read_json(path)) is None:
+        if (tracked := record.read_json(path, "wandb")) is None:
             tracked = {"project": run.wandb, "id": secrets.token_hex(4)}
-            write_json(path, tracked)
+            write_json(path, formats.stamped("wandb", tracked))
         self._run = wandb.init(
             project=run.wandb,
             id=tracked["id"],
