@@ -1,7 +1,13 @@
-"""Studies, benchmarks and claims, and scripts that forward to the `jaxdist` commands."""
+"""Studies, benchmarks and claims, and scripts that forward to the `jaxdist` commands.
 
-import importlib
+Modules that earlier releases had here can still be imported: see docs/upgrading.md.
+"""
+
 import sys
+
+from jaxdist._compat import modules
+
+modules.install(__name__)
 
 
 def forward(name: str, command: str) -> None:
@@ -11,4 +17,4 @@ def forward(name: str, command: str) -> None:
 
         main([command, *sys.argv[1:]])
     else:
-        sys.modules[name] = importlib.import_module(f"jaxdist.cli.{command}")
+        modules.stand_in(sys.modules[name], f"jaxdist.cli.{command}")

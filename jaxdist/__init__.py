@@ -3,6 +3,7 @@
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from jaxdist._compat import modules as _old_modules
 from jaxdist._version import __version__
 
 if TYPE_CHECKING:
@@ -82,6 +83,8 @@ __all__ = [
     "uncertainty",
     "workers",
 ]
+
+_old_modules.install(__name__)
 
 _FROM = {"Workers": "workers", "load": "config"}
 

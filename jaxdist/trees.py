@@ -9,6 +9,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax import lax
 
+from jaxdist._compat import names as old_names
+
 Tree = Any
 Count = Any
 """An int32 `jax.Array`: tuples have a method `count`, so a field of this name has no type."""
@@ -146,3 +148,6 @@ def _once(make: Callable, *args: Any) -> Any:
 def _varying(x: Any) -> frozenset[str]:
     kind = getattr(jax.typeof(x), "manual_axis_type", None)
     return kind.varying if kind is not None else frozenset()
+
+
+old_names.keep(__name__)

@@ -6,6 +6,9 @@ from pathlib import Path
 
 from jaxdist._compat import table, warn
 
+FOLDER = Path(__file__).parents[2] / table.CONFIG_FOLDER
+"""In a checkout, where users could add configurations of their own."""
+
 
 def of_path(text: str, recipes: Collection[str]) -> str:
     """The name or pattern that the old path of a bundled configuration stands for, else `text`.
@@ -21,6 +24,14 @@ def of_path(text: str, recipes: Collection[str]) -> str:
         return text
     warn.replaced(f"the path {text}", f"the name {path.stem}")
     return path.stem
+
+
+def own_file(name: str) -> str | None:
+    """The path of a configuration that the user left in `FOLDER`, with a warning; else None."""
+    if not name.isidentifier() or not (path := FOLDER / f"{name}.py").is_file():
+        return None
+    warn.replaced(f"config {name!r}", f"the path of your file, {path}")
+    return str(path)
 
 
 def replacement(name: str) -> table.Recipe | None:

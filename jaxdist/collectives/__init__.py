@@ -8,6 +8,7 @@ with here and nowhere else. As in JAX, what all workers have alike does not vary
 Never differentiate through these: under `vmap` the derivative of a mean is W times too large.
 """
 
+from jaxdist._compat import names as old_names
 from jaxdist.axes import Axis as Axis
 from jaxdist.axes import index as index
 from jaxdist.axes import size as size
@@ -50,3 +51,6 @@ __all__ = [
     "sum_of_parts",
     "sum_shares",
 ]
+
+
+old_names.keep(__name__)

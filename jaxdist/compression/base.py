@@ -9,6 +9,7 @@ import jax.numpy as jnp
 from jax import lax
 
 from jaxdist import collectives
+from jaxdist._compat import names as old_names
 from jaxdist.collectives import Axis
 from jaxdist.trees import LARGEST, cut, join
 
@@ -106,3 +107,6 @@ def pad_last(x: jax.Array, multiple: int) -> jax.Array:
 def part(fraction: float, size: int) -> int:
     """ceil(fraction size), of at least one where there is any; 0.07 of 100 is 7."""
     return min(size, max(1, math.ceil(round(fraction * size, 6))))
+
+
+old_names.keep(__name__)

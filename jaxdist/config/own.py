@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
+from jaxdist._compat import modules as old_modules
 from jaxdist.checks import local_path
 
 _MODULES: dict[Path, ModuleType] = {}
@@ -64,6 +65,8 @@ def located(error: BaseException) -> str | None:
         return None
     kind = "" if isinstance(error, ValueError) else f"{type(error).__name__}: "
     text = error.msg if isinstance(error, SyntaxError) else str(error)
+    if advice := old_modules.advice(error):
+        return f"{place}: {advice}"
     return f"{place}: {kind}{text} (--traceback shows the calls)"
 
 

@@ -190,6 +190,8 @@ def _module(name: str) -> ModuleType:
 
         return own.run(name)
     if name not in (names := available()):
+        if file := old_configs.own_file(name):
+            return _module(file)
         from jaxdist.names import nearest
 
         near = nearest(name, names)

@@ -9,6 +9,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist import collectives, within
+from jaxdist._compat import robust as old_robust
 from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
 from jaxdist.parts import Names, on_flats
@@ -36,6 +37,9 @@ class Aggregate:
     name: str
     combine: Combine
     bad: int = 0
+
+    def __post_init__(self):
+        object.__setattr__(self, "combine", old_robust.Combine.of(self.combine))
 
     def check(self, num: int) -> None:
         """Raises a ValueError if `num` workers are too few."""

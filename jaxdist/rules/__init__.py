@@ -13,6 +13,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from jaxdist._compat import rules as old_rules
 from jaxdist.collectives import Axis
 from jaxdist.names import lookup
 from jaxdist.rules import averaging, grawa, leader
@@ -102,7 +103,7 @@ def row(name: str) -> Rule:
         (True, 'delay')
     """
     entry = lookup(RULES, name, "rule")
-    return entry if isinstance(entry, Rule) else Rule(entry)
+    return entry if isinstance(entry, Rule) else Rule(entry, asks=old_rules.asks)
 
 
 def compose(

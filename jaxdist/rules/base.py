@@ -15,6 +15,7 @@ import optax
 from jax import lax
 
 from jaxdist import checks, collectives
+from jaxdist._compat import names as old_names
 from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
 from jaxdist.overlapping import LAUNCH, SYNC
@@ -296,3 +297,6 @@ def _check_order(updates: Params, grad: Params | None) -> None:
             "updates is the gradient itself: allowed is what an optimizer makes of it; a rule goes "
             "last: optax.chain(optax.sgd(0.1), rule)"
         )
+
+
+old_names.keep(__name__)

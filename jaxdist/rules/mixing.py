@@ -9,6 +9,7 @@ import numpy as np
 from jax import lax
 
 from jaxdist import collectives, exchange, topology
+from jaxdist._compat import names as old_names
 from jaxdist.collectives import Axis
 from jaxdist.rules import base
 from jaxdist.steps import when
@@ -227,3 +228,6 @@ def add(total: Tree, y: Tree, weight: jax.Array) -> Tree:
 def plus(x: Tree, moved: Tree) -> Tree:
     """Returns x + moved in the types of x."""
     return jax.tree.map(lambda a, m: (a.astype(m.dtype) + m).astype(a.dtype), x, moved)
+
+
+old_names.keep(__name__)

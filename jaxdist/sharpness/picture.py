@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from jaxdist import files, pictures
+from jaxdist._compat import names as old_names
 from jaxdist.sharpness.slices import Barrier, Slice
 
 
@@ -80,3 +81,6 @@ def _finish(axes, names, across):
     axes.set(xlabel=across, ylabel="loss")
     if any(names):
         axes.legend()
+
+
+old_names.keep(__name__)

@@ -5,6 +5,7 @@ from typing import Any
 
 import jax
 
+from jaxdist._compat import run as old_run
 from jaxdist.data import Dataset, normalize
 from jaxdist.models import Model
 from jaxdist.tasks.base import Headline, Task
@@ -81,6 +82,9 @@ def supervised(
             h = layer(h)
         return h
 
+    made_of = {"model": model, "dataset": dataset, "loss": loss, "test_loss": test_loss}
+    made_of |= {"measure": measure, "headline": headline, "augment": augment}
+    old_run.remember(of_batch, **made_of, **fields)
     return Task(
         init=model.init,
         loss=of_batch,

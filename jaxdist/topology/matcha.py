@@ -4,6 +4,7 @@ import logging
 
 import numpy as np
 
+from jaxdist._compat import names as old_names
 from jaxdist.checks import check_fraction
 from jaxdist.topology import mixing
 from jaxdist.topology.core import Topology
@@ -119,3 +120,6 @@ def _within(topology):
     laplacian = sum(map(_laplacian, topology.rounds), np.zeros((topology.num_workers,) * 2))
     values, vectors = np.linalg.eigh(laplacian)
     return vectors[:, values > 1e-9]
+
+
+old_names.keep(__name__)

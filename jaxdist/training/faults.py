@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import jax
 from jax.experimental import multihost_utils
 
+from jaxdist._compat import names as old_names
 from jaxdist.training.multihost import Store
 
 CALLS = itertools.count()
@@ -158,3 +159,6 @@ def _several() -> bool:
 
 def _line(error: Exception) -> str:
     return next(iter(str(error).splitlines()), type(error).__name__)[:160]
+
+
+old_names.keep(__name__)

@@ -18,6 +18,7 @@ from typing import Any
 import jax
 from jax.experimental import multihost_utils
 
+from jaxdist._compat import names as old_names
 from jaxdist.checks import check_integer
 
 PARTING = 20
@@ -266,3 +267,6 @@ def _tasks() -> int:
     hosts = os.environ.get("TPU_WORKER_HOSTNAMES", "").split(",")
     slurm, mpi = (os.environ.get(n, "1") for n in ("SLURM_STEP_NUM_TASKS", _MPI[0]))
     return max(len(hosts), int(slurm), int(mpi))
+
+
+old_names.keep(__name__)

@@ -12,6 +12,7 @@ import optax
 from jax.sharding import NamedSharding
 from jax.sharding import PartitionSpec as P
 
+from jaxdist._compat import run as old_run
 from jaxdist.checks import check_integer
 from jaxdist.data import Dataset, Sampler, SlowSource, UniformSampler
 from jaxdist.data.ahead import check_grain
@@ -37,7 +38,7 @@ class Run:
         dataset: training and test examples.
         tx: the optimizer with its rule, made for `workers.axis`.
         rule: the rule's name, for the summary and the plots.
-        way: how it advances, one of `jaxdist.training.ways`.
+        way: how it advances, one of `jaxdist.training.ways`; `EveryStep()` if it is left out.
         shards: for each worker the indices of its training examples.
         batch_size: examples per worker and step.
         steps: length of the run.
@@ -195,6 +196,9 @@ class Run:
         parts = self.workers.mesh.shape.get("fsdp", 1)
         split = parts > 1 and self.batch_size % parts == 0
         return NamedSharding(self.workers.mesh, P("worker", "fsdp") if split else P("worker"))
+
+
+old_run.keep(Run)
 
 
 def check_wandb(project: str) -> None:

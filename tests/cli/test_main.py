@@ -96,7 +96,7 @@ def test_the_scripts_of_the_checkout_forward_to_the_commands(name, monkeypatch):
     monkeypatch.delitem(sys.modules, module, raising=False)
     runpy.run_module(script, run_name="__main__")
     assert called == [["--flag", "value"]]
-    assert importlib.import_module(module) is command
+    assert importlib.import_module(module).main is command.main
 
 
 @pytest.mark.parametrize("name", ["jobset.yaml", "slurm.sbatch", "tpu_pod.sh"])
