@@ -99,7 +99,7 @@ def peek(parser: argparse.ArgumentParser, argv: Sequence[str], needed: str) -> a
         action="extend",
         default=[],
         metavar="PART=FACTORY",
-        help="put another factory in a part: 'shards=dirichlet(alpha=0.1)', 'rule=dpsgd'",
+        help="replace components, such as 'model=cnn' or 'shards=dirichlet(alpha=0.1)'",
     )
     parser.add_argument(
         "--rule",
@@ -108,7 +108,7 @@ def peek(parser: argparse.ArgumentParser, argv: Sequence[str], needed: str) -> a
         action="extend",
         default=[],
         metavar="RULE",
-        help="put another rule in its place, with its hyper-parameters for this configuration",
+        help="replace the rule, such as easgd or 'diloco(period=8)'",
     )
     parser.add_argument(
         "--algorithm",
@@ -117,12 +117,16 @@ def peek(parser: argparse.ArgumentParser, argv: Sequence[str], needed: str) -> a
         action="extend",
         default=[],
         metavar="ALGORITHM",
-        help="learn by a federated algorithm, with its hyper-parameters for this configuration",
+        help="use a federated algorithm, such as fedavg or 'fedprox(mu=0.1)'",
     )
     add_import(parser)
-    parser.add_argument("--list", action="store_true", help="show the configurations and exit")
-    parser.add_argument("-h", "--help", action="store_true", help="show this, or all the flags")
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument("--list", action="store_true", help="list the recipes and exit")
+    parser.add_argument(
+        "-h", "--help", action="store_true", help="show this help; with a recipe, all flags"
+    )
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     known, _ = parser.parse_known_args(argv)
     if known.list:
         listed = recipes.available()
@@ -146,7 +150,7 @@ def add_import(parser: argparse.ArgumentParser) -> None:
         action="extend",
         default=[],
         metavar="FILE",
-        help="run a Python file that registers parts of your own (jaxdist.config.register)",
+        help="run Python files that register your own components (jaxdist.config.register)",
     )
 
 

@@ -32,12 +32,12 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = cli.Parser(
         prog=PROG,
         usage=f"{PROG} --config NAME --partition NAME [NAME(option=1) ...] --clients N",
-        description="Divides a training set among clients, and shows who has what.",
-        epilog="Every value of a configuration is a flag: --config NAME --help shows them all.",
+        description="Partition a training set among clients and show each client's classes.",
+        epilog="Every value of a recipe is a flag: --config NAME --help lists them all.",
         add_help=False,
     )
-    parser.add_argument("--config", help="name or file of a configuration")
-    parser.add_argument("--partition", nargs="+", help="as shards or 'dirichlet_label(alpha=0.1)'")
+    parser.add_argument("--config", help="a recipe's name, a .py file, or a run's config.json")
+    parser.add_argument("--partition", nargs="+", help="partitions, such as iid or shards")
     given = cli.peek(parser, argv, "config")
     with cli.clean_errors(given.traceback):
         if not (given.partition or given.help):
@@ -128,27 +128,31 @@ def _arguments(argv: Sequence[str], default: "Config", config: str) -> Any:
 
     @dataclasses.dataclass(frozen=True)
     class Arguments:
-        """Divides a training set among clients, and shows who has what. Nothing is trained."""
+        """Partition a training set among clients and show each client's classes.
+
+        Attributes:
+            config: A recipe's name (see --list), a .py file that sets `config`, or a run's
+                config.json.
+            partition: Partitions to compare, such as shards or 'dirichlet_label(alpha=0.1)'.
+            clients: Number of clients. 0 uses all clients of a natural partition.
+            column: What to count: the labels, or another column such as 'y/1' or 'x/0'.
+            out: Folder for the plot and the full CSV tables.
+            width: Width of the plot: one column or the full page of a paper.
+            parts: Replace components, such as 'data=diabetes'.
+            imports: Python files that register your own components.
+            traceback: Show the full traceback of an error.
+        """
 
         config: str
-        """Name of a configuration, or the path of one: a .py file, or the config.json of a run."""
         partition: tuple[str, ...]
-        """How to divide: names with options, as shards or 'dirichlet_label(alpha=0.1)'."""
         clients: int = 0
-        """Number of clients; 0: as many as there are, for natural ones."""
         column: str = "label"
-        """What the pictures and tables show: the classes, or another column, as 'y/1' or 'x/0'."""
         out: str | None = None
-        """Folder for the picture and the whole tables."""
         width: Literal["column", "page"] = "column"
-        """Width of the picture: a column or a page of a paper."""
         run: Annotated[type(default), tyro.conf.arg(name="")] = default
         parts: Annotated[tuple[str, ...], tyro.conf.arg(name="with")] = ()
-        """Other factories for parts of the configuration, as 'data=diabetes'."""
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
-        """Python files of your own that register parts."""
         traceback: bool = False
-        """Show where an error comes from."""
 
     asked = cli.check_flags(argv, Arguments, default, config)
     flags.check_single(asked, flags.counts(Arguments))

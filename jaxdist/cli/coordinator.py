@@ -19,17 +19,21 @@ PROG = "jaxdist coordinator"
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and coordinates until it is stopped."""
     argv = sys.argv[1:] if argv is None else list(argv)
-    parser = cli.Parser(prog=PROG, description="Assigns teachers to students.")
+    parser = cli.Parser(prog=PROG, description="Assign teachers to students.")
     add_listening(parser)
     parser.add_argument(
         "--lease",
         type=at_least(float, 0, above=True),
         default=7.0,
         metavar="SECONDS",
-        help="who was not heard of for so long is dropped (default: %(default)s)",
+        help="drop teachers and students that are silent for this long (default: %(default)s)",
     )
-    parser.add_argument("--status", metavar="HOST:PORT", help="print who is at another one")
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument(
+        "--status", metavar="HOST:PORT", help="print a running coordinator's status"
+    )
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     arguments = parser.parse_args(argv)
     if arguments.status is not None:
         parser.refuse(argv, ("--host", "--port", "--lease"), "--status asks, and nothing is served")

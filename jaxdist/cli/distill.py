@@ -51,7 +51,9 @@ def main(argv: Sequence[str] | None = None) -> None:
         metavar="N",
         help="maximum number, used when the student needs more (default: --teachers)",
     )
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     arguments, command = parser.parse_args(argv[:cut]), argv[cut + 1 :]
     command = parser.command(command)
     arguments.most = arguments.most or arguments.teachers

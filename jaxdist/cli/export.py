@@ -17,13 +17,17 @@ PROG = "jaxdist export"
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and writes the file."""
-    parser = cli.Parser(prog=PROG, description="Writes a run's model into one file.")
-    parser.add_argument("run", type=cli.path, metavar="RUN", help="the folder of a run")
+    parser = cli.Parser(prog=PROG, description="Write a run's model to one file.")
+    parser.add_argument("run", type=cli.path, metavar="RUN", help="the run's folder")
     parser.add_argument("out", type=cli.path, metavar="OUT", help="a .safetensors or .npz file")
-    parser.add_argument("--which", default="mean", help="mean, center, or a worker's number")
-    parser.add_argument("--step", type=int, help="of a checkpoint that is kept; default: the last")
-    parser.add_argument("--force", action="store_true", help="replace a file that is there")
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument(
+        "--which", default="mean", help="mean (default), center, or a worker's index"
+    )
+    parser.add_argument("--step", type=int, help="the checkpoint's step (default: the latest)")
+    parser.add_argument("--force", action="store_true", help="overwrite an existing file")
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     cli.add_import(parser)
     args = parser.parse_args(argv)
     with cli.clean_errors(args.traceback):

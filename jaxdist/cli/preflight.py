@@ -26,22 +26,25 @@ PROG = "jaxdist preflight"
 
 @dataclasses.dataclass(frozen=True)
 class Assumed:
-    """Another chip than the one that the estimates assume; the compiler's is the target's."""
+    """Hardware figures that the estimates assume. They do not change the compiler's target.
+
+    Attributes:
+        memory: Memory per chip, in bytes.
+        flops: Floating-point operations per second of the matrix units.
+        bandwidth: Memory bandwidth, in bytes per second.
+        inside: Bytes per second from a chip to other chips of its slice or host.
+        between: Bytes per second from a chip to other slices or hosts.
+        latency: Message latency within a slice or host, in seconds.
+        latency_between: Message latency between slices or hosts, in seconds.
+    """
 
     memory: float | None = None
-    """Bytes."""
     flops: float | None = None
-    """Floating-point operations a second of the matrix units."""
     bandwidth: float | None = None
-    """Bytes a second between the chip and its memory."""
     inside: float | None = None
-    """Bytes a second that a chip sends to chips of its slice or host."""
     between: float | None = None
-    """Bytes a second that a chip sends to other slices or hosts."""
     latency: float | None = None
-    """Seconds of a message inside a slice or host."""
     latency_between: float | None = None
-    """Seconds of a message between them."""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -50,12 +53,13 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = cli.Parser(
         prog=PROG,
         usage=f"{PROG} --config NAME --on v5e:4x4 [v5e:16x16*2 h100:2x8 ...] [--rule easgd ...]",
-        description="Compiles a configuration for accelerators that are not there.",
-        epilog="Every value of a configuration is a flag: --config NAME --help shows them all.",
+        description="Compile a recipe ahead of time for TPUs or GPUs, without access to them, and "
+        "estimate its memory, communication and step time.",
+        epilog="Every value of a recipe is a flag: --config NAME --help lists them all.",
         add_help=False,
     )
-    parser.add_argument("--config", help="name or file of a configuration")
-    parser.add_argument("--on", nargs="+", help="TPU slices or hosts of GPUs, as v5e:4x4, h100:2x8")
+    parser.add_argument("--config", help="a recipe's name, a .py file, or a run's config.json")
+    parser.add_argument("--on", nargs="+", help="TPU slices or GPU hosts: v5e:4x4, h100:2x8")
     given = cli.peek(parser, argv, "config")
     with cli.clean_errors(given.traceback):
         if not given.on:
@@ -125,23 +129,27 @@ def _arguments(argv: Sequence[str], default: "Config", config: str) -> tuple[Any
 
     @dataclasses.dataclass(frozen=True)
     class Arguments:
-        """Compiles a configuration for accelerators that are not there. Nothing is trained."""
+        """Compile a recipe ahead of time for TPUs or GPUs, without access to them.
+
+        Attributes:
+            config: A recipe's name (see --list), a .py file that sets `config`, or a run's
+                config.json.
+            on: TPU slices such as v5e:4x4 or v5e:16x16*2, or GPU hosts such as h100:2x8.
+            parts: Replace components, such as 'model=cnn' or 'shards=dirichlet(alpha=0.1)'.
+            rules: Rules to compare, such as easgd or 'easgd(period=8)'.
+            imports: Python files that register your own components.
+            chip: Hardware figures that the estimates assume.
+            traceback: Show the full traceback of an error.
+        """
 
         config: str
-        """Name of a configuration, or the path of one: a .py file, or the config.json of a run."""
         on: tuple[str, ...]
-        """TPU slices as v5e:4x4 or v5e:16x16*2, hosts of GPUs as h100:2x8."""
         run: Annotated[type(default), tyro.conf.arg(name="")] = default
         parts: Annotated[tuple[str, ...], tyro.conf.arg(name="with")] = ()
-        """Other factories for parts of the configuration, as 'shards=dirichlet(alpha=0.1)'."""
         rules: Annotated[tuple[str, ...], tyro.conf.arg(name="rule")] = ()
-        """Rules in place of the configuration's own, as easgd or 'easgd(period=8)'."""
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
-        """Python files of your own that register parts."""
         chip: Assumed = Assumed()
-        """What the estimates assume of a chip."""
         traceback: bool = False
-        """Show where an error comes from."""
 
     asked = cli.check_flags(argv, Arguments, default, config)
     flags.check_single(asked, flags.counts(Arguments))

@@ -19,16 +19,20 @@ PAGE = "report.html"
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and writes the page."""
-    parser = cli.Parser(prog=PROG, description="Writes an HTML page about runs.")
+    parser = cli.Parser(prog=PROG, description="Write an HTML page about runs.")
     parser.add_argument(
-        "--workdir", nargs="+", type=cli.path, required=True, help="runs, or sweeps"
+        "--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps"
     )
-    parser.add_argument("--out", type=cli.path, help=f"the page (default: {PAGE} in the workdir)")
-    parser.add_argument("--figures", type=cli.path, help="a folder for PNG and PDF of a paper")
-    words = "in the legends: NAME=LABEL, or a JSON file of them"
+    parser.add_argument(
+        "--out", type=cli.path, help=f"output file (default: {PAGE} in the workdir)"
+    )
+    parser.add_argument("--figures", type=cli.path, help="also write PNG and PDF plots to a folder")
+    words = "legend labels: NAME=LABEL pairs, or a JSON file of them"
     parser.add_argument("--labels", nargs="+", default=[], metavar="LABEL", help=words)
-    parser.add_argument("--width", choices=pictures.WIDTHS, help="of a figure (default: column)")
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument("--width", choices=pictures.WIDTHS, help="plot width (default: column)")
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     args = parser.parse_args(argv)
     with cli.clean_errors(args.traceback):
         from jaxdist.reporting import panels

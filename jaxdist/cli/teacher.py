@@ -28,7 +28,7 @@ LISTENING = ("--host", "--port", "--secret", "--coordinator")
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and serves until it is stopped."""
     argv = sys.argv[1:] if argv is None else list(argv)
-    parser = cli.Parser(prog=PROG, description="Serves soft labels of trained runs.")
+    parser = cli.Parser(prog=PROG, description="Serve the soft labels of trained runs.")
     add = parser.add_argument
     add(
         "--workdir",
@@ -36,20 +36,20 @@ def main(argv: Sequence[str] | None = None) -> None:
         type=cli.path,
         required=True,
         metavar="RUN",
-        help="the folder of a run, or of several for an ensemble",
+        help="a run's folder; several runs form an ensemble",
     )
-    add("--which", default="mean", help="mean, center, or a worker's number (default: %(default)s)")
-    add("--step", type=int, help="of a checkpoint that is kept; default: the last")
-    add("--out", type=cli.path, metavar="FILE", help="write a .npz file of labels instead")
-    add("--force", action="store_true", help="replace a file that is there")
-    add("--top", type=int, help="with --out: classes of each example; default: all")
+    add("--which", default="mean", help="mean, center, or a worker's index (default: %(default)s)")
+    add("--step", type=int, help="the checkpoint's step (default: the latest)")
+    add("--out", type=cli.path, metavar="FILE", help="write the labels to a .npz file and exit")
+    add("--force", action="store_true", help="overwrite an existing file")
+    add("--top", type=int, help="with --out: keep each example's top K classes (default: all)")
     add(
         "--coordinator",
         metavar="HOST:PORT",
-        help="where it is to be known; default: nowhere",
+        help="register with this coordinator",
     )
     add_listening(parser)
-    add("--traceback", action="store_true", help="show where an error comes from")
+    add("--traceback", action="store_true", help="show the full traceback of an error")
     cli.add_import(parser)
     arguments = parser.parse_args(argv)
     if arguments.out is None:
@@ -72,14 +72,14 @@ def add_listening(parser: argparse.ArgumentParser) -> None:
     add(
         "--host",
         default="127.0.0.1",
-        help="where it listens (default: %(default)s, this machine only)",
+        help="address to listen on (default: %(default)s, this machine only)",
     )
-    add("--port", type=at_least(int, 0), default=0, help="0 for any free one (default)")
+    add("--port", type=at_least(int, 0), default=0, help="port to listen on (default: any)")
     add(
         "--secret",
         type=cli.path,
         metavar="FILE",
-        help="the secret that all of the service share, needed beyond this machine",
+        help="file with the shared secret, required for addresses other than loopback",
     )
 
 

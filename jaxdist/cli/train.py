@@ -19,6 +19,21 @@ if TYPE_CHECKING:
     from jaxdist.tasks import Headline
 
 PROG = "jaxdist train"
+COMMON = """\
+common overrides:
+  --workers N           number of workers; 0 for as many as the devices can hold
+  --epochs X, --steps N length of the run
+  --batch_size N        examples per worker and step
+  --learning_rate X     peak learning rate
+  --rule.period N       local steps between syncs
+  --seed N              random seed
+  --start PATH          initial parameters: a run, an export or a pretrained ResNet
+
+Every value of a recipe is a flag: `jaxdist train --config NAME --help` lists them all.
+
+examples:
+  jaxdist train --config digits_mgrawa --workdir runs/first
+  jaxdist train --config digits --rule diloco --rule.period 8 --workdir runs/diloco"""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -27,11 +42,12 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = cli.Parser(
         prog=PROG,
         usage=f"{PROG} --config NAME --workdir DIR [--rule easgd --rule.period 16 --seed 1 ...]",
-        description="Trains one configuration. The same command again resumes where it stopped.",
-        epilog="Every value of a configuration is a flag: --config NAME --help shows them all.",
+        description="Train one recipe. Run the same command again to resume.",
+        epilog=COMMON,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         add_help=False,
     )
-    parser.add_argument("--config", help="name or file of a configuration")
+    parser.add_argument("--config", help="a recipe's name, a .py file, or a run's config.json")
     parser.add_argument(
         "--workdir", type=cli.path, help="folder for metrics, plots and checkpoints"
     )
@@ -48,29 +64,33 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
 
     @dataclasses.dataclass(frozen=True)
     class Arguments:
-        """Trains one configuration. The same command again resumes where it stopped."""
+        """Train one recipe. Run the same command again to resume.
+
+        Attributes:
+            config: A recipe's name (see --list), a .py file that sets `config`, or a run's
+                config.json.
+            workdir: Folder for metrics, plots and checkpoints.
+            parts: Replace components, such as 'model=cnn' or 'shards=dirichlet(alpha=0.1)'.
+            rules: Replace the rule, such as easgd or 'easgd(period=8)'. Its options default to the
+                recipe's settings for that rule; flags such as --rule.period change them.
+            algorithms: Train with a federated algorithm, such as fedprox or 'fedprox(mu=0.1)'.
+                Flags such as --algorithm.mu change its options.
+            imports: Python files that register your own components.
+            progress: Show a progress bar.
+            profile: Trace a few early steps into WORKDIR/profile, for XProf and Perfetto.
+            traceback: Show the full traceback of an error.
+        """
 
         config: str
-        """Name of a configuration, or the path of one: a .py file, or the config.json of a run."""
         workdir: Path
-        """Folder for metrics, plots and checkpoints."""
         run: Annotated[type(default), tyro.conf.arg(name="")] = default
         parts: Annotated[tuple[str, ...], tyro.conf.arg(name="with")] = ()
-        """Other factories for parts of the configuration, as 'shards=dirichlet(alpha=0.1)'."""
         rules: Annotated[tuple[str, ...], tyro.conf.arg(name="rule")] = ()
-        """The rule in place of the configuration's own, as easgd or 'easgd(period=8)', with its
-        hyper-parameters for this configuration; --rule.period and so on change them."""
         algorithms: Annotated[tuple[str, ...], tyro.conf.arg(name="algorithm")] = ()
-        """A federated algorithm, as fedprox or 'fedprox(mu=0.1)', with its hyper-parameters for
-        this configuration; --algorithm.mu and so on change them."""
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
-        """Python files of your own that register parts."""
         progress: bool = True
-        """Show a progress bar."""
         profile: bool = False
-        """Trace some of the first steps, into WORKDIR/profile, for XProf and Perfetto."""
         traceback: bool = False
-        """Show where an error comes from."""
 
     asked = cli.check_flags(argv, Arguments, default, given.config)
     flags.check_single(asked, flags.counts(Arguments))

@@ -28,14 +28,18 @@ _OF_START = ("start", "start_from", "start_prefix")
 
 @dataclasses.dataclass(frozen=True)
 class Augment:
-    """Random changes of the training images, drawn anew for each example and step."""
+    """Random augmentation of the training images, drawn for each example and step.
+
+    Attributes:
+        crop: Pad each side by this many pixels, then take a random crop of the original size. 0
+            disables this.
+        flip: Flip half of the images horizontally.
+        cutout: Side, in pixels, of a random square that is blanked. 0 disables this.
+    """
 
     crop: int = 0
-    """Pixels of padding on each side before a random crop of the image's own size; 0: none."""
     flip: bool = False
-    """Mirror half of the images left to right."""
     cutout: int = 0
-    """Side of a random square that is blanked, in pixels; 0: none."""
 
     def make(self) -> Callable[[jax.Array, jax.Array], jax.Array] | None:
         """The function `augment(x, key) -> x` of a batch, or None where nothing changes."""
@@ -44,13 +48,18 @@ class Augment:
 
 @dataclasses.dataclass(frozen=True)
 class Mesh:
-    """How one worker lies on the devices."""
+    """How one worker is sharded across devices.
+
+    Attributes:
+        fsdp: Devices per worker for fully sharded data parallelism, which shards parameters and
+            batch.
+        tensor: Devices per worker for tensor parallelism, which shards matrices but not the batch.
+            It needs a model that supports it, such as the Transformer, and cannot be combined with
+            fsdp.
+    """
 
     fsdp: int = 1
-    """Devices per worker, over which its parameters and its batch are split."""
     tensor: int = 1
-    """Devices per worker, over which its matrices are split, but not its batch; of models that say
-    how, as the Transformer, and not together with fsdp."""
 
     def __post_init__(self):
         for name, size in vars(self).items():
@@ -69,7 +78,60 @@ class Mesh:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Config:
-    """Everything that decides the numbers of a run."""
+    """Everything that determines the results of a run.
+
+    Attributes:
+        workers: Number of workers, each with its own copy of the model. 0 uses as many as the
+            devices can hold.
+        epochs: Length of the run, in passes of each worker over its shard of the data.
+        steps: Length of the run in steps. Overrides epochs.
+        batch_size: Examples per worker and step.
+        learning_rate: Peak learning rate of the schedule.
+        seed: Seed for initial parameters, shards, batches and augmentation. With JAX's default
+            generator the random numbers are the same in every device layout. With
+            JAX_DEFAULT_PRNG_IMPL=rbg they depend on how many workers share a device.
+        start: Initial parameters, read at step 0 only: a run's folder, a .npz or .safetensors file
+            from `jaxdist export`, or a pretrained ResNet (hf://timm/resnet18.a1_in1k, or a local
+            folder).
+        precision: Compute precision of the layers. bf16 is mixed precision: parameters, norms,
+            losses, statistics, optimizer and rule stay in float32.
+        microbatches: Gradient accumulation: split each worker's batch into this many equal parts
+            and average their gradients, to save memory.
+        eval_every: Steps between evaluations. 0 evaluates only at the end.
+        log_every: Steps between logged metrics.
+        checkpoint_every: Steps between checkpoints. 0 saves only at the end.
+        until: Stop at the first evaluation that reaches a target, such as 'test_loss<=0.1', or
+            '0.9' for the task's primary metric.
+        tensorboard: Also write TensorBoard events.
+        wandb: Also log metrics to this Weights & Biases project.
+        start_from: Which model of the run in `start` to use: mean, center, or a worker's index.
+        start_prefix: Load only the parameters whose path has one of these prefixes, such as
+            'block_0/norm', and initialise the others as usual.
+        label_noise: Fraction of the training labels to corrupt. The seed determines which.
+        batch_norm: BatchNorm statistics for evaluation: each worker's own, their average, or
+            statistics re-estimated on training batches.
+        shared_noise: Give all workers the same noise in methods that perturb the parameters, such
+            as LPF-SGD.
+        base_workers: Make the run elastic, so that it can resume with another number of workers.
+            The value is the number of workers that batch size, learning rate and length are meant
+            for. 0 disables this.
+        rescale: What an elastic run adapts to its number of workers: the batch size, by
+            base_workers / workers (rounded to a multiple of microbatches), or the learning rate, by
+            workers / base_workers.
+        revive_every: Every N steps, reinitialise workers with NaN or infinite values from the
+            healthy workers. 0 disables this.
+        asynchronous: Let faster workers take more local steps per round, or apply averages later.
+            Speeds come from the virtual clock or, without a clock, from the real processes.
+        round_steps: Steps to compile into one program.
+        overlap: Where delayed all-reduces run: inside the program of the steps, or on a second set
+            of devices, which is the only way to overlap them on a CPU. "beside" is the deprecated
+            name of "devices".
+        local: How to compute the gradients of workers that share a device: with vmap, or one after
+            the other.
+        read_ahead: Batches (or compiled rounds of batches) to prefetch to the devices.
+        read_processes: Grain processes that read and decode the data. 0 uses threads of this
+            process.
+    """
 
     rule: Component = dataclasses.field(
         default_factory=lambda: component("rule", "average_gradients")
@@ -91,82 +153,38 @@ class Config:
     algorithm: Component = dataclasses.field(default_factory=lambda: component("algorithm", "none"))
     partition: Component = dataclasses.field(default_factory=lambda: component("partition", "iid"))
     augment: Augment = Augment()
-
-    workers: int = 8
-    """Number of workers, W; 0: as many as the devices have room for."""
-    base_workers: int = 0
-    """Makes the run elastic, so that it may go on with another number of workers: the number that
-    batch size, learning rate and length are meant for. 0: it goes on with its own number only."""
-    rescale: Literal["batch", "rate"] = "batch"
-    """What an elastic run changes with its number of workers: the batch size, times base_workers /
-    workers (rounded, to a multiple of microbatches), or the learning rate, times workers /
-    base_workers."""
-    batch_size: int = 32
-    """Examples per worker and step."""
-    microbatches: int = 1
-    """Equal parts of a worker's batch whose gradients are computed one after the other and averaged
-    before the optimizer, for less memory."""
-    precision: Literal["float32", "bf16"] = "float32"
-    """What layers compute in. With bf16 parameters, norms, losses, statistics, optimizer and rule
-    stay in float32."""
-    learning_rate: float = 0.1
-    """Peak of the schedule."""
-    epochs: float = 10.0
-    """Length of the run: passes of each worker over its shard."""
-    steps: int | None = None
-    """Length of the run in steps; overrides epochs."""
-    seed: int = 0
-    """Decides the initial parameters, the shards, the batches and the augmentation. With keys of
-    the implementation "rbg" (JAX_DEFAULT_PRNG_IMPL=rbg) what is drawn in a step depends on how many
-    workers share a device, as `jax.vmap` draws otherwise; "threefry2x32" is the same everywhere."""
-    shared_noise: bool = False
-    """Perturb all workers alike where gradients are taken at perturbed parameters."""
-    label_noise: float = 0.0
-    """Fraction of the training labels that are made wrong, the same ones in every run of a seed."""
-    batch_norm: Literal["local", "average", "reestimate"] = "average"
-    """BatchNorm statistics to evaluate with: each worker's, their mean, or those of new batches."""
     clock: Clock = dataclasses.field(default_factory=Clock)
-    asynchronous: bool = False
-    """Faster workers take more local steps in a round, or apply averages later, by the clock;
-    without a clock real processes take as many as they are fast."""
-    round_steps: int = 1
-    """Steps in one compiled program."""
-    overlap: Literal["inside", "devices", "beside"] = "inside"
-    """Where averages that are used later are computed: in the steps' program, or on as many further
-    devices (on CPU the only way to overlap). "beside" is the deprecated name of "devices"."""
-    local: Literal["vmap", "unroll"] = "vmap"
-    """How the gradients of several workers on one device are computed."""
     mesh: Mesh = Mesh()
     federated: Federated = dataclasses.field(default_factory=Federated)
-    eval_every: int = 100
-    """Steps between evaluations; 0: at the end only."""
-    log_every: int = 10
-    """Steps between lines of metrics."""
-    checkpoint_every: int = 500
-    """Steps between checkpoints; 0: at the end only."""
-    revive_every: int = 0
-    """Steps between looks for workers that are not finite, which then start again from the others;
-    0: never."""
-    until: str | None = None
-    """End at the first evaluation that is so good, as 'test_loss<=0.1', or '0.9' of the headline;
-    None: after all steps."""
+    workers: int = 8
+    epochs: float = 10.0
+    steps: int | None = None
+    batch_size: int = 32
+    learning_rate: float = 0.1
+    seed: int = 0
     start: str | None = None
-    """Begin from given parameters: the folder of a run, a file (.npz, .safetensors) that
-    jaxdist export wrote, or a published ResNet, as hf://timm/resnet18.a1_in1k or the folder of
-    one. It is read at step 0 only."""
-    start_from: str = "mean"
-    """The model of a run to begin from: mean, center, or a worker's number."""
-    start_prefix: tuple[str, ...] = ()
-    """Take only leaves whose path begins so, as 'block_0/norm', the rest from the initialiser."""
-    read_ahead: int = 2
-    """Batches (of compiled rounds: rounds of them) that are read and put on the devices before the
-    step that needs them."""
-    read_processes: int = 0
-    """Processes that read and decode them, by grain; 0: threads of this one."""
+    precision: Literal["float32", "bf16"] = "float32"
+    microbatches: int = 1
+    eval_every: int = 100
+    log_every: int = 10
+    checkpoint_every: int = 500
+    until: str | None = None
     tensorboard: bool = False
-    """Write TensorBoard events besides the JSON lines."""
     wandb: str | None = None
-    """Write the lines to this project of Weights & Biases as well."""
+    start_from: str = "mean"
+    start_prefix: tuple[str, ...] = ()
+    label_noise: float = 0.0
+    batch_norm: Literal["local", "average", "reestimate"] = "average"
+    shared_noise: bool = False
+    base_workers: int = 0
+    rescale: Literal["batch", "rate"] = "batch"
+    revive_every: int = 0
+    asynchronous: bool = False
+    round_steps: int = 1
+    overlap: Literal["inside", "devices", "beside"] = "inside"
+    local: Literal["vmap", "unroll"] = "vmap"
+    read_ahead: int = 2
+    read_processes: int = 0
 
     def __post_init__(self):
         object.__setattr__(self, "overlap", old_configs.value("overlap", self.overlap))

@@ -15,27 +15,31 @@ _SPREAD = 14
 
 @dataclasses.dataclass(frozen=True)
 class Clock:
-    """The workers' speeds and their link, in virtual seconds."""
+    """The virtual clock, which simulates the speeds of workers and their network.
+
+    Attributes:
+        step_seconds: Mean compute time of a step, in simulated seconds. 0 disables the clock.
+        budget: Length of the run in simulated seconds. Overrides epochs and steps unless it is 0.
+        sigma: Log-normal variation of the time from step to step. 0.1 is about 10%.
+        spread: Ratio of the slowest to the fastest step time among workers or clients. The others
+            are evenly spaced on a logarithmic scale, in an order that the seed determines.
+        stragglers: Pairs of a worker (or client) index and the factor by which it is slower.
+        pauses: Triples of a worker index, a step, and the extra seconds that this step takes.
+        latency: Latency of each message, in seconds.
+        bandwidth: Bytes per second of each link, or of the server.
+        network: How workers are connected. Federated clients always have one link each to the
+            server.
+    """
 
     step_seconds: float = 0.0
-    """Compute of a step on average; 0: no virtual clock."""
     budget: float = 0.0
-    """Length of the run in virtual seconds, overrides epochs and steps; 0: they decide."""
     sigma: float = 0.0
-    """Log-normal spread of a step's seconds from step to step; 0.1 is about 10%."""
     spread: float = 1.0
-    """How many times as long as the fastest worker or client the slowest takes; the others lie
-    between, evenly on a logarithmic scale, in an order drawn from the seed."""
     stragglers: tuple[tuple[int, float], ...] = ()
-    """Pairs of a worker, or client, and the factor by which its steps are longer."""
     pauses: tuple[tuple[int, int, float], ...] = ()
-    """Triples of a worker, one of its steps, and the seconds by which that one is longer."""
     latency: float = 0.0
-    """Seconds that each message takes besides its bytes."""
     bandwidth: float = 1.25e9
-    """Bytes a second of each link, or of the server."""
     network: Literal["ring", "server"] = "ring"
-    """What connects the workers; clients have a link each to the server."""
 
     def __post_init__(self):
         for name in ("stragglers", "pauses"):
