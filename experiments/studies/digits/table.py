@@ -1,23 +1,23 @@
-"""Writes the table of all rules on the digits into RESULTS.md, from the comparison of a sweep.
+"""Updates the table of all rules on the digits in RESULTS.md, from the comparisons of two sweeps.
 
-`python -m experiments.digits_table --iid runs/digits --skewed runs/digits_skewed` keeps the sweeps'
-numbers in `experiments/digits.json`; the tests hold that the table is made of them, and has every
-rule. Rules that the skewed sweep lacks have empty cells.
+`python -m experiments.studies.digits.table --iid runs/digits --skewed runs/digits_skewed` stores
+each seed's numbers in `digits.json` beside this file, and the table in `experiments/results/data/`.
+Run it in the checkout that trained the sweeps: it notes that commit. Rules that the skewed sweep
+lacks have empty cells.
 """
 
+import dataclasses
 import json
-import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from experiments.results import measurement, page, record
 from jaxdist import cli, files
 from jaxdist.reporting.seeds import spread
 from jaxdist.rules import RULES
 
-FOLDER = Path(__file__).parent
-RESULTS, NUMBERS = FOLDER / "RESULTS.md", FOLDER / "digits.json"
-MARKED = re.compile(r"(<!-- digits: begin -->\n\n).*(\n\n<!-- digits: end -->)", re.DOTALL)
+NUMBERS = Path(__file__).with_name("digits.json")
 ACCURACIES = {"test_accuracy": "mean model", "worst_worker_accuracy": "worst worker"}
 MEASURES = (*ACCURACIES, "test_loss", "bytes_sent_per_worker")
 
@@ -26,9 +26,9 @@ Numbers = Mapping[str, Mapping[str, Mapping[str, Sequence[float]]]]
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Reads the command line and the comparisons, and writes both files."""
+    """Reads the command line and the comparisons, and writes the numbers and the page."""
     parser = cli.Parser(
-        prog="python -m experiments.digits_table",
+        prog="python -m experiments.studies.digits.table",
         description="Writes the table of all rules on the digits into RESULTS.md.",
     )
     parser.add_argument("--iid", type=cli.path, required=True, help="folder of the sweep")
@@ -38,8 +38,10 @@ def main(argv: Sequence[str] | None = None) -> None:
         numbers = {name: read(folder) for name, folder in vars(args).items() if folder is not None}
         if missing := [name for name in RULES if name not in numbers["iid"]]:
             raise ValueError(f"iid={args.iid} has no {', '.join(missing)}: allowed are all rules")
+        new = dataclasses.replace(tabulated(numbers), commit=record.commit(), source="recorded")
         files.write_atomically(NUMBERS, json.dumps(numbers, indent=1) + "\n")
-        files.write_atomically(RESULTS, rewritten(RESULTS.read_text(), numbers))
+        measurement.write("digits", new)
+        page.write()
     print(table(numbers))
 
 
@@ -53,24 +55,25 @@ def read(workdir: Path) -> dict[str, Any]:
     return {name: {m: of[name][m]["values"] for m in MEASURES} for name in RULES if name in of}
 
 
-def table(numbers: Numbers) -> str:
-    """The table as Markdown, a row for each rule in the order of `RULES`."""
+def tabulated(numbers: Numbers) -> measurement.Measurement:
+    """The stored measurement with these numbers, a row for each rule in the order of `RULES`."""
     columns = [(sweep, m) for sweep in numbers for m in ACCURACIES]
-    heads = [f"{ACCURACIES[m]}{', skewed' * (sweep == 'skewed')}" for sweep, m in columns]
-    rows = [f"| rule | {' | '.join(heads)} | MB sent |", f"|---|{'---|' * len(heads)}---|"]
+    heads = [f"{ACCURACIES[m]}{', non-IID' * (sweep == 'skewed')}" for sweep, m in columns]
+    rows = []
     for name, of in numbers["iid"].items():
         cells = []
         for sweep, measure in columns:
             there = numbers[sweep].get(name)
             cells.append("" if there is None else spread(there[measure], 100))
         sent = of["bytes_sent_per_worker"]
-        rows.append(f"| `{name}` | {' | '.join(cells)} | {sum(sent) / len(sent) / 1e6:.1f} |")
-    return "\n".join(rows)
+        rows.append([f"`{name}`", *cells, f"{sum(sent) / len(sent) / 1e6:.1f}"])
+    stored = measurement.read("digits")
+    return dataclasses.replace(stored, columns=["rule", *heads, "MB sent"], rows=rows)
 
 
-def rewritten(text: str, numbers: Numbers) -> str:
-    """The document with this table between its two markers."""
-    return MARKED.sub(lambda marked: f"{marked[1]}{table(numbers)}{marked[2]}", text)
+def table(numbers: Numbers) -> str:
+    """The table as Markdown."""
+    return tabulated(numbers).table()
 
 
 if __name__ == "__main__":

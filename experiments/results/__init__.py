@@ -1,0 +1,1 @@
+"""Stored measurements, and the page `experiments/RESULTS.md` that is generated from them."""
