@@ -2,8 +2,8 @@
 
 Command:   jaxdist train --config autodrop_digits --workdir runs/autodrop_digits
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md
+Time:      not recorded
+Expected:  see "AutoDrop against step decay" in experiments/RESULTS.md
 Source:    the AutoDrop authors' code, see the recipe
 """
 

@@ -3,8 +3,8 @@
 Command:   jaxdist train --config autodrop_digits_steps --workdir
            runs/autodrop_digits_steps
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md
+Time:      not recorded
+Expected:  see "AutoDrop against step decay" in experiments/RESULTS.md
 Source:    the AutoDrop authors' code, see the recipe
 """
 

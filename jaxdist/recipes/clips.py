@@ -7,8 +7,7 @@ Own:       jaxdist train --config clips --with "data=clip_folder(path='FOLDER')"
            --workdir runs/own_clips
 Hardware:  2 CPU cores
 Time:      about a minute of training on a busy machine
-Expected:  test accuracy at the mean of the workers 0.987 with seed 0; for one worker see "Clips" in
-           experiments/RESULTS.md
+Expected:  test accuracy at the mean of the workers 0.987 with seed 0
 Source:    the hyper-parameters are ours
 """
 

@@ -5,7 +5,7 @@ Skewed:    jaxdist train --config digits --rule dpsgd --workdir runs/digits_skew
            --with "shards=dirichlet(alpha=0.1, minimum=16)"
 Hardware:  2 CPU cores
 Time:      about 5 s of training
-Expected:  see "The digits" in experiments/RESULTS.md, which compares all rules over 3 seeds
+Expected:  see "All rules on the digits" in experiments/RESULTS.md
 Source:    all hyper-parameters but the rules' defaults are ours, see settings.eight_workers
 """
 

@@ -4,8 +4,9 @@ Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the
 Command:   jaxdist train --config fashion_mnist_al_dsgd --workdir
            runs/fashion_mnist_al_dsgd
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Time:      not recorded
+Expected:  see "Decentralised rules on non-IID Fashion-MNIST" in experiments/RESULTS.md
+           (measured with --epochs 5)
 Source:    the graphs and the weights are from the AL-DSGD authors' code, as is the size of the
            pulls (its default, not its README's); the rest is ours
 """

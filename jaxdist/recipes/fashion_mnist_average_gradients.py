@@ -4,8 +4,9 @@ Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the
 Command:   jaxdist train --config fashion_mnist_average_gradients --workdir
            runs/fashion_mnist_average_gradients
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Time:      not recorded
+Expected:  see "Accuracy with less communication" in experiments/RESULTS.md
+           (measured with --epochs 5)
 Source:    the hyper-parameters are ours, those of the other rules on Fashion-MNIST; it sends
            sixteen times their bytes
 """

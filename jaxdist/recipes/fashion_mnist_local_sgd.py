@@ -4,8 +4,9 @@ Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the
 Command:   jaxdist train --config fashion_mnist_local_sgd --workdir
            runs/fashion_mnist_local_sgd
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Time:      not recorded
+Expected:  see "Accuracy with less communication" in experiments/RESULTS.md
+           (measured with --epochs 5)
 Source:    all hyper-parameters but the rule's defaults are ours; one period for all rules, so
            that they send the same bytes but for a few numbers a sync
 """

@@ -5,7 +5,7 @@ Others:    jaxdist train --config federated_digits --algorithm scaffold
            --workdir runs/federated_scaffold
 Hardware:  2 CPU cores
 Time:      about 3 s of training, 16 s of CPU time in all
-Expected:  test accuracy 0.975 with seed 0; 0.972 +- 0.005 over the seeds 0, 1 and 2
+Expected:  see "Algorithms on the digits" in experiments/RESULTS.md
 Source:    all hyper-parameters but the algorithms' defaults are ours, see settings.thirty_clients
 """
 

@@ -6,7 +6,7 @@ Others:    jaxdist train --config federated_fashion_mnist --algorithm scaffold
            --workdir runs/federated_scaffold
 Hardware:  2 CPU cores
 Time:      23 s of CPU time in all
-Expected:  test accuracy 0.80 with seed 0, which swings by some points from round to round
+Expected:  test accuracy 0.802 with seed 0, which swings by some points from round to round
 Source:    the 200 shards, two for each client, as McMahan et al. 2017 have them of MNIST; the
            hyper-parameters are ours, and the algorithms have their defaults
 """

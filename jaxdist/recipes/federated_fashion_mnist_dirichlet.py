@@ -6,8 +6,8 @@ Others:    jaxdist train --config federated_fashion_mnist_dirichlet
            --algorithm scaffold --workdir runs/federated_scaffold
 Hardware:  2 CPU cores
 Time:      as federated_fashion_mnist, under half a minute of CPU time
-Expected:  a test accuracy of 0.8 after 33 +- 4 rounds, over the seeds 0, 1 and 2: FedAvg in
-           experiments/RESULTS.md, "What they send"
+Expected:  a test accuracy of 0.8 after 33 +- 4 rounds, over the seeds 0, 1 and 2, as FedAvg in
+           experiments/studies/fedhisyn
 Source:    all hyper-parameters are ours, and the algorithms have their defaults
 """
 

@@ -4,8 +4,9 @@ Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the
 Command:   jaxdist train --config flat_fashion_mnist_lpf --workdir
            runs/flat_fashion_mnist_lpf
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md
+Time:      not recorded
+Expected:  see "SGD, SAM and LPF-SGD" in experiments/RESULTS.md
+           (measured with --epochs 5)
 Source:    MNIST's values in the LPF-SGD authors' code, with a tenth of the epochs
 """
 

@@ -28,7 +28,7 @@ def eight_workers() -> Settings:
         "lasgd": {"period": 8, "delay": 4},
         "dasgd": {"period": 8, "delay": 4},
         "matcha": {"topology": "al_dsgd(graph=1)"},
-        # with the default momentum, 0.9, the workers drift apart, see "The digits" in RESULTS.md
+        # with the default momentum, 0.9, the workers drift apart on the digits
         "noloco": {"period": 8, "momentum": 0.5},
         "choco": {"consensus_step": 0.3},
     }

@@ -4,8 +4,8 @@ Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the
 Command:   jaxdist train --config straggler_local_sgd_asynchronous --workdir
            runs/straggler_local_sgd_asynchronous
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md, which compares the rules over 3 seeds
+Time:      not recorded
+Expected:  see "A straggler" in experiments/RESULTS.md
 Source:    all hyper-parameters but the rule's defaults are ours
 """
 

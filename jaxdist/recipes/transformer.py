@@ -3,8 +3,7 @@
 Command:   jaxdist train --config transformer --rule diloco --workdir runs/transformer
 Hardware:  2 CPU cores
 Time:      about 30 s of training
-Expected:  test accuracy of the next grey value (17 classes) 0.545 to 0.546 with the five rules of
-           "A small Transformer" in experiments/RESULTS.md
+Expected:  see "A small Transformer" in experiments/RESULTS.md
 Source:    all hyper-parameters but the rules' defaults are ours, see settings.eight_workers
 """
 

@@ -3,8 +3,8 @@
 Command:   jaxdist train --config wrong_labels_cross_entropy --workdir
            runs/wrong_labels_cross_entropy
 Hardware:  2 CPU cores
-Time:      see experiments/RESULTS.md
-Expected:  see experiments/RESULTS.md
+Time:      not recorded
+Expected:  see "Label noise" in experiments/RESULTS.md
 Source:    ours; the form of the loss is a reconstruction (see jaxdist.losses)
 """
 
