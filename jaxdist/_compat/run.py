@@ -12,7 +12,7 @@ _WAYS = "jaxdist.training.ways"
 _PLAIN = {"round_steps": 1, "beside": None, "trigger": None, "grants": None, "patience": 600.0}
 
 
-def remember(loss: Any, **arguments: Any) -> None:
+def remember(loss: Any, /, **arguments: Any) -> None:
     """Notes what `supervised` made a task of, so that `run.model` and its like can be answered.
 
     The note is on the task's loss function: a task that is given another loss has no note.
@@ -86,16 +86,19 @@ def _task(task: Any, dataset: Any, changes: dict[str, Any]) -> Any:
             raise TypeError("Run() is missing the argument 'task'")
         task = resolve("jaxdist.tasks.classification")(changes["model"], dataset)
         changes = {"loss": resolve("jaxdist.losses.cross_entropy"), "test_loss": None} | changes
-    elif not changes:
-        # A task that came from old arguments normalises by the run's data set, as it did then.
-        if not hasattr(task.loss, "given_to_run") or task.loss.made_of["dataset"] is dataset:
-            return task
+    elif not changes and not _of_other_data(task, dataset):
+        return task
     arguments = _of_task(task, ValueError) | changes | {"dataset": dataset}
     test_loss = arguments["test_loss"]
     arguments["test_loss"] = test_loss or arguments["loss"]
     task = resolve("jaxdist.tasks.supervised.supervised")(**arguments)
     task.loss.given_to_run = {"test_loss": test_loss}
     return task
+
+
+def _of_other_data(task: Any, dataset: Any) -> bool:
+    """Whether a task from old arguments must be remade, to normalise by the run's new data set."""
+    return hasattr(task.loss, "given_to_run") and task.loss.made_of["dataset"] is not dataset
 
 
 def _of_way(way: Any, error: type[Exception]) -> dict[str, Any]:
