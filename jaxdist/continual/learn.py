@@ -4,7 +4,7 @@ import time
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -12,13 +12,17 @@ import numpy as np
 import optax
 
 from jaxdist.checks import check_seed, local_path
+from jaxdist.continual.identity import describe, differences, is_complete
 from jaxdist.continual.methods import Learner, Method
 from jaxdist.continual.program import Program, make_program
-from jaxdist.continual.saved import Progress, read, write
+from jaxdist.continual.saved import Progress, Stored, as_tree, load, of_another_run, write
 from jaxdist.continual.stream import Stream
 
 if TYPE_CHECKING:  # penalties do without Flax
     from jaxdist.models import Model
+
+_DRIFT = 0.02
+"""How far rounding may move the losses of a repeated task, relative to their mean."""
 
 
 class Result(NamedTuple):
@@ -62,6 +66,7 @@ def learn(
     over: Literal["vmap", "map"] = "vmap",
     strengths: Sequence[float] | None = None,
     file: str | Path | None = None,
+    check_file: bool = True,
 ) -> Result:
     """Learns the tasks of a stream one after the other.
 
@@ -82,6 +87,10 @@ def learn(
         strengths: of the method, for each seed: several are tried in one program.
         file: after each evaluation all is written here; if it is there, training goes on from it,
             and ends bit for bit as without the interruption. It stays when all is learned.
+            Another version of JAX or jaxdist resumes from it too, with that version's rounding.
+        check_file: whether a file of another stream, model, method, optimizer or other arguments is
+            refused. False checks only the shapes of its arrays, for when other versions or devices
+            round so differently that the run's own file is refused.
 
     Returns:
         The accuracies, and what is left of the learners.
@@ -116,24 +125,21 @@ def learn(
     keys = jnp.stack([jax.random.key(seed) for seed in seeds])
     path = None if file is None else local_path("file", file)
     digest = f"{program.digest} {list(seeds)}"
-    now = _began(program, keys, steps, evaluations)
+    now, identity = _began(program, keys, steps, evaluations), None
+    if path is not None:
+        sizes = {"steps": steps, "batch_size": batch_size, "evaluations": evaluations}
+        each = {"seeds": list(seeds), "strengths": None if strengths is None else list(strengths)}
+        identity = describe(model, stream, method, optimizer, **sizes, **each)
     if path is not None and path.exists():
-        now = read(path, now, digest)
+        stored = load(path)
+        if stored.digest == digest or not check_file:
+            now = as_tree(path, stored, now)
+        else:
+            now = _checked(path, stored, identity, program, keys, now)
     while now.done < stream.tasks * evaluations:
-        task, start = divmod(int(now.done), evaluations)
-        stop = evaluations if path is None else start + 1
-        began = time.perf_counter()
-        learners, trained = program.train(keys, now.learners, task, start, stop)
-        if stop == evaluations and task < stream.tasks - 1:
-            learners = program.finish(keys, learners, task)
-        jax.block_until_ready((learners, trained))
-        now.seconds[task] += time.perf_counter() - began
-        now.curve[:, task, start:stop] = trained.accuracy[:, start:stop]
-        now.losses[:, task, start:stop] = trained.losses[:, start:stop]
-        now.stiffness[:, task] = trained.stiffness
-        now = now._replace(done=now.done + stop - start, learners=learners)
+        now = _advanced(program, keys, now, whole_task=path is None)
         if path is not None:
-            write(path, now, digest)
+            write(path, now, digest, identity)
     if (worst := np.nan_to_num(now.stiffness).max()) > 1:
         warnings.warn(
             f"in one step the penalty moves parameters by up to {worst:.3g} times their distance "
@@ -153,3 +159,56 @@ def _began(program: Program, keys: jax.Array, steps: int, parts: int) -> Progres
     unknown = lambda *shape: np.full((seeds, tasks, *shape), np.nan, np.float32)
     measured = unknown(parts, tasks), unknown(parts, steps // parts), unknown()
     return Progress(np.array(0), learners, np.asarray(start), *measured, np.zeros(tasks))
+
+
+def _advanced(program: Program, keys: jax.Array, now: Progress, *, whole_task: bool) -> Progress:
+    """Trains the next part of a task, or all the rest of it."""
+    _, tasks, evaluations, _ = now.curve.shape
+    task, start = divmod(int(now.done), evaluations)
+    stop = evaluations if whole_task else start + 1
+    began = time.perf_counter()
+    learners, trained = program.train(keys, now.learners, task, start, stop)
+    if stop == evaluations and task < tasks - 1:
+        learners = program.finish(keys, learners, task)
+    jax.block_until_ready((learners, trained))
+    now.seconds[task] += time.perf_counter() - began
+    now.curve[:, task, start:stop] = trained.accuracy[:, start:stop]
+    now.losses[:, task, start:stop] = trained.losses[:, start:stop]
+    now.stiffness[:, task] = trained.stiffness
+    return now._replace(done=now.done + stop - start, learners=learners)
+
+
+def _checked(
+    path: Path, stored: Stored, identity: Any, program: Program, keys: jax.Array, fresh: Progress
+) -> Progress:
+    """The progress in a file that another program wrote, if it is of the same run.
+
+    A file of 0.2.0 has no identity, and an identity cannot describe a `Method` object. Then
+    training is repeated into the second task, where methods begin to act, and compared.
+
+    Raises:
+        ValueError: if the file is of another run.
+    """
+    override = "; if only the versions or the devices differ, pass check_file=False"
+    if stored.identity is not None and (found := differences(stored.identity, identity)):
+        by_value = any(" there, " in each for each in found)
+        raise of_another_run(path, "; ".join(found), "" if by_value else override)
+    saved = as_tree(path, stored, fresh)
+    if is_complete(stored.identity) and is_complete(identity):
+        return saved
+    again, evaluations = fresh, fresh.curve.shape[2]
+    while again.done < min(saved.done, evaluations + 1):
+        task, part = divmod(int(again.done), evaluations)
+        again = _advanced(program, keys, again, whole_task=False)
+        old, new = (each.losses[:, task, part] for each in (saved, again))
+        begins_alike = again.done > 1 or _near(old[:, :3], new[:, :3], 1e-3)
+        as_stiff = _near(saved.stiffness[:, task], again.stiffness[:, task], _DRIFT)
+        if not (begins_alike and _near(old, new, _DRIFT) and as_stiff):
+            raise of_another_run(path, f"repeating task {task} gives other results", override)
+    return again if again.done == saved.done else saved
+
+
+def _near(old: np.ndarray, new: np.ndarray, tolerance: float) -> bool:
+    """Whether the mean absolute difference is within a fraction of the mean absolute value."""
+    old, new = (np.where(np.isfinite(x), x, 0) for x in (old, new))
+    return bool(np.abs(old - new).mean() <= tolerance * np.abs(old).mean())

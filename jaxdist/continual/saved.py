@@ -1,14 +1,17 @@
 """What has been learned of a stream so far, in a file from which an interrupted process goes on."""
 
 import io
+import json
 import zipfile
+import zlib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import jax
 import numpy as np
 
-from jaxdist import files
+from jaxdist import files, formats
 from jaxdist.continual.methods import Learner
 
 T = TypeVar("T")
@@ -36,23 +39,76 @@ class Progress(NamedTuple):
     seconds: np.ndarray
 
 
-def write(path: Path, tree: object, digest: str) -> None:
+class Stored(NamedTuple):
+    """The content of a file.
+
+    Attributes:
+        leaves: the arrays of the tree that was written.
+        digest: of the program that wrote it.
+        identity: as `identity.describe` gave it; None in the files of jaxdist 0.2.0.
+    """
+
+    leaves: list[np.ndarray]
+    digest: str
+    identity: dict[str, Any] | None
+
+
+def write(path: Path, tree: object, digest: str, identity: Mapping[str, Any] | None = None) -> None:
     """Writes the leaves of a tree; what was there stays until all of it is written.
 
     Args:
         path: where.
         tree: of arrays.
-        digest: of what they belong to.
+        digest: of the program that they belong to.
+        identity: what identifies the run when the program's digest has changed.
     """
-    leaves: dict[str, Any] = {
-        str(number): np.asarray(x) for number, x in enumerate(jax.tree.leaves(tree))
-    }
-    np.savez(stream := io.BytesIO(), digest=np.array(digest), **leaves)
+    leaves = {str(number): np.asarray(x) for number, x in enumerate(jax.tree.leaves(tree))}
+    about = formats.stamped("continual", {"digest": digest, "identity": json.dumps(identity)})
+    np.savez(stream := io.BytesIO(), **about, **leaves)
     files.write_atomically(path, stream.getvalue())
 
 
+def load(path: Path) -> Stored:
+    """What `write` has written, unchecked against any run.
+
+    Raises:
+        ValueError: if it is not such a file, is damaged, or was written by a newer jaxdist.
+    """
+    try:
+        with path.open("rb") as stream, np.lib.npyio.NpzFile(stream) as archive:
+            content = formats.opened("continual", archive, path)
+            number = sum(name.isdecimal() for name in content)
+            leaves = [content[str(i)] for i in range(number)]
+            identity = json.loads(str(content.get("identity", "null")))
+            return Stored(leaves, str(content["digest"]), identity)
+    except formats.NewerFormatError:
+        raise
+    except (ValueError, KeyError, EOFError, zipfile.BadZipFile, zlib.error) as error:
+        raise ValueError(
+            f"file={str(path)!r} is damaged, or is not a file of continual.learn ({error}). "
+            f"Nothing was changed; pass another file to start from the beginning"
+        ) from None
+
+
+def as_tree(path: Path, stored: Stored, like: T) -> T:
+    """The stored leaves as a tree of the structure, shapes and types of `like`.
+
+    Raises:
+        ValueError: if they do not fit.
+    """
+    leaves, treedef = jax.tree.flatten(like)
+    # NumPy knows no bfloat16: what it has written as bytes is seen as the leaf's type again.
+    fits = lambda x, own: (
+        x.shape == own.shape
+        and (x.dtype == own.dtype or (x.dtype.kind == "V" and x.itemsize == own.dtype.itemsize))
+    )
+    if len(stored.leaves) != len(leaves) or not all(map(fits, stored.leaves, leaves)):
+        raise of_another_run(path, "its arrays have other shapes or types")
+    return treedef.unflatten(x.view(y.dtype) for x, y in zip(stored.leaves, leaves, strict=True))
+
+
 def read(path: Path, like: T, digest: str) -> T:
-    """The tree that `write` has written.
+    """The tree that `write` has written with this very digest.
 
     Args:
         path: of the file.
@@ -62,16 +118,14 @@ def read(path: Path, like: T, digest: str) -> T:
     Raises:
         ValueError: if the file is damaged, or belongs to something else.
     """
-    leaves, treedef = jax.tree.flatten(like)
-    try:
-        with path.open("rb") as stream, np.load(stream, allow_pickle=False) as archive:
-            if str(archive["digest"]) != digest:
-                raise ValueError("it is of another stream, method or option, or of other versions")
-            found = [archive[str(number)] for number in range(len(leaves))]
-    except (ValueError, KeyError, EOFError, zipfile.BadZipFile) as error:
-        raise ValueError(
-            f"file={str(path)!r} is not what this run has learned so far ({error}): remove it to "
-            f"start anew, or name another"
-        ) from None
-    # NumPy knows no bfloat16: what it has written as bytes is seen as the leaf's type again.
-    return treedef.unflatten([x.view(old.dtype) for x, old in zip(found, leaves, strict=True)])
+    if (stored := load(path)).digest != digest:
+        raise of_another_run(path, "another digest")
+    return as_tree(path, stored, like)
+
+
+def of_another_run(path: Path, why: str, advice: str = "") -> ValueError:
+    """The error for a file that is intact, but cannot be continued by this run."""
+    return ValueError(
+        f"file={str(path)!r} belongs to another run ({why}). Nothing was changed; pass another "
+        f"file, or the arguments that it was written with{advice}"
+    )

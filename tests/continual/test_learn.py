@@ -151,8 +151,8 @@ def test_it_goes_on_from_a_file_in_the_middle_of_a_task(monkeypatch, tmp_path):
     run = functools.partial(learn, *arguments, **options, seeds=(3, 4))
     whole, written = run(), []
 
-    def write(path, now, digest):
-        saved.write(path, now, digest)
+    def write(path, now, *about):
+        saved.write(path, now, *about)
         written.append(int(now.done))
         if written == [1, 2, 3]:
             raise KeyboardInterrupt
@@ -164,10 +164,10 @@ def test_it_goes_on_from_a_file_in_the_middle_of_a_task(monkeypatch, tmp_path):
     assert written == [1, 2, 3, 4, 5, 6]
     timeless = lambda result: result._replace(seconds=0)
     jax.tree.map(np.testing.assert_array_equal, timeless(again), timeless(whole))
-    with pytest.raises(ValueError, match=r"file='.*' is not .* \(it is of another stream"):
+    with pytest.raises(ValueError, match=r"another run \(seeds: \[3, 4\] there, \[3, 5\] here"):
         learn(*arguments, **options, seeds=(3, 5), file=tmp_path / "file")
     (tmp_path / "file").write_bytes((tmp_path / "file").read_bytes()[:-100])
-    with pytest.raises(ValueError, match="remove it to start anew"):
+    with pytest.raises(ValueError, match="is damaged, or is not a file of"):
         run(file=tmp_path / "file")
 
 
