@@ -165,7 +165,7 @@ def test_a_damaged_checkpoint_says_how_to_go_on(damage, whole, tmp_path, monkeyp
     shutil.copytree(whole[0], tmp_path, dirs_exist_ok=True)
     (tmp_path / "summary.json").unlink()
     damage(tmp_path / "checkpoints" / "10")
-    with pytest.raises(ValueError, match=r"to go on from step 5$") as refused:
+    with pytest.raises(ValueError, match=r"to resume from step 5$") as refused:
         train(full_run(checkpoint_every=5), tmp_path, progress=False)
     shutil.rmtree(str(refused.value).split()[1])
     goes_on(tmp_path, whole, monkeypatch)

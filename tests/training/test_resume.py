@@ -286,7 +286,7 @@ def test_damaged_checkpoint(damage, half, capfd):
     damage(half / "checkpoints" / "5")
     before = snapshot(half)
     message = (
-        f"checkpoint {half}/checkpoints/5 cannot be restored .* remove .* to go on from step 3"
+        f"checkpoint {half}/checkpoints/5 cannot be restored .* damaged: move .* from step 3"
     )
     with pytest.raises(ValueError, match=message):
         train(full_run(), half, progress=False)

@@ -16,7 +16,7 @@ import numpy as np
 import optax
 from jax import lax
 
-from jaxdist import cli, files, pruning
+from jaxdist import cli, files, formats, pruning
 from jaxdist.cli import arguments
 from jaxdist.data import Dataset
 from jaxdist.reporting import panels
@@ -182,7 +182,7 @@ def claim(workdir: Path, flags: Mapping[str, Any]) -> None:
         ValueError: if it has results of others.
     """
     note = workdir / "data.json"
-    before = record.read_json(note) or flags
+    before = record.read_json(note, "study") or flags
     for name, value in flags.items():
         if before.get(name) != value:
             raise ValueError(
@@ -190,7 +190,7 @@ def claim(workdir: Path, flags: Mapping[str, Any]) -> None:
                 f"another --workdir"
             )
     workdir.mkdir(parents=True, exist_ok=True)
-    metrics.write_json(note, flags)
+    metrics.write_json(note, formats.stamped("study", flags))
 
 
 def _kept(trial: Trial, row: str, measure: Callable[[Trial, str], Numbers]) -> Numbers:

@@ -30,7 +30,7 @@ from jaxdist.continual import METHODS, STREAMS, Result, Stream, learn, metrics, 
 from jaxdist.data import Dataset
 from jaxdist.names import parse
 from jaxdist.reporting.seeds import spread
-from jaxdist.training.metrics import plain, read
+from jaxdist.training.metrics import plain, read, write_lines
 
 EVALUATIONS = 10  # in each task
 GRID = (0.1, 1 / 3, 1.0, 3.0, 10.0)  # times the strength that is given
@@ -157,7 +157,7 @@ def cell(args: argparse.Namespace, name: str, stream: Stream, order: int, method
             "compile_seconds": result.compile_seconds,
         }
     )
-    files.write_atomically(path, "".join(f"{json.dumps(each)}\n" for each in [*done, line]))
+    write_lines(path, [*done, line])
     for file in unfinished:
         file.unlink(missing_ok=True)
     accuracy = spread(metrics.accuracy(result.R), 100, " %")

@@ -44,7 +44,7 @@ import optax
 
 from experiments.studies.generalization import grid, report
 from experiments.studies.generalization.grid import Line
-from jaxdist import Workers, cli, files, rules, sharpness, training
+from jaxdist import Workers, cli, formats, rules, sharpness, training
 from jaxdist.data import Dataset, Source, TreeSource, normalize
 from jaxdist.models import Model, cnn
 from jaxdist.tasks import Task, classification
@@ -137,8 +137,7 @@ def resume(path: Path, study: Line, data: Data, seeds: Sequence[int]) -> list[Li
         if {key: line.get(key) for key in study} != study:
             kept = {key: line.get(key) for key in study}
             raise ValueError(f"{path} has models of {kept}; these are of {study}: take another")
-    text = "".join(f"{json.dumps(line)}\n" for line in lines)
-    files.write_atomically(path, text)  # without a line that was torn off
+    metrics.write_lines(path, lines)  # without a line that was torn off
     done = {grid.name_of(line): line for line in lines}
     wanted = [
         dict(zip(grid.GRID, values, strict=True)) | {"seed": seed}
@@ -149,7 +148,8 @@ def resume(path: Path, study: Line, data: Data, seeds: Sequence[int]) -> list[Li
         for i, setting in enumerate(wanted, 1):
             if grid.name_of(setting) not in done:
                 line = metrics.plain(study | setting | examine(setting, data))
-                file.write(f"{json.dumps(line, allow_nan=False)}\n")
+                stored = line if done else formats.stamped("log", line)
+                file.write(f"{json.dumps(stored, allow_nan=False)}\n")
                 file.flush()
                 done[grid.name_of(setting)] = line
                 print(f"{i}/{len(wanted)} {shown(line)}", flush=True)
