@@ -48,6 +48,7 @@ def check_integer(
         note: what the error says of the bound: of `most`, or of `least` without it.
 
     Example:
+        >>> check_integer("rank", 6, 1, 6)  # both bounds are inclusive
         >>> check_integer("rank", 7, 1, 6, ", the parameters")
         Traceback (most recent call last):
         ValueError: rank=7: allowed are integers to 6, the parameters
@@ -135,6 +136,7 @@ def check_fraction(name: str, value: Any, interval: str = "(0, 1]") -> None:
         interval: "(0, 1]", "[0, 1)", "(0, 1)" or "[0, 1]": with a round bracket without that end.
 
     Example:
+        >>> check_fraction("dropout", 0, "[0, 1)")  # the closed end is accepted
         >>> check_fraction("dropout", 1, "[0, 1)")
         Traceback (most recent call last):
         ValueError: dropout=1: allowed are numbers in [0, 1)
@@ -164,6 +166,7 @@ def check_unused(factory: Callable[..., Any], beside: str, **options: Any) -> No
     Example:
         >>> def average(*, apply="delta", mix=0.5):
         ...     check_unused(average, f"{apply=}", mix=mix)
+        >>> average(mix=0.5)  # the default is accepted
         >>> average(mix=0.2)
         Traceback (most recent call last):
         ValueError: mix=0.2 changes nothing with apply='delta': allowed is 0.5, its default

@@ -104,6 +104,9 @@ def learn(
         >>> from jaxdist import continual, data, models
         >>> stream = continual.split(data.digits(), tasks=2)
         >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> result = learn(model, stream, "ewc(strength=10.0)", optax.sgd(0.1), steps=100)
+        >>> (result.R[0] > 0.8).tolist()  # accuracy after each task (rows) on each task (columns)
+        [[True, False], [True, True]]
         >>> learn(model, stream, "ewc(strength=10.0)", optax.sgd(0.1), steps=0)
         Traceback (most recent call last):
         ValueError: steps=0: allowed are integers from 1

@@ -48,6 +48,11 @@ def fedasync(
         ValueError: for other values; by the run, if there is no virtual clock.
 
     Example:
+        >>> from jaxdist.federated import Total
+        >>> x, server = jnp.float32(0), fedasync(alpha=0.5).server
+        >>> reply = Total(1.0, (), 1, 1, (), number=0, solver=None, key=None, start=x)
+        >>> [float(server(x, (), reply._replace(staleness=s))[0]) for s in (0, 3)]
+        [0.5, 0.25]
         >>> fedasync(alpha=1.5)
         Traceback (most recent call last):
         ValueError: alpha=1.5: allowed are numbers in [0, 1]

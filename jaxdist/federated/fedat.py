@@ -30,6 +30,16 @@ def fedat(*, tiers: int = 5, mu: float = 0.01, weighting: Weighting = "examples"
             or without a virtual clock.
 
     Example:
+        The fast tier reaches 2 three times and the slow tier reaches 4 once, so 4 has weight 3/4.
+
+        >>> from jaxdist.federated import Total
+        >>> algorithm, x = fedat(tiers=2), jnp.float32(0)
+        >>> state = algorithm.server_state(x, None)
+        >>> for tier, update in [(0, 2.0), (0, 2.0), (0, 2.0), (1, 4.0)]:
+        ...     total = Total(update, (), 1, 2, (), 0, None, None, jnp.float32(0), group=tier)
+        ...     x, state = algorithm.server(x, state, total)
+        >>> float(x)
+        3.5
         >>> fedat(tiers=0)
         Traceback (most recent call last):
         ValueError: tiers=0: allowed are integers from 1

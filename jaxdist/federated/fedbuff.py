@@ -131,6 +131,14 @@ def fedbuff(
             clock.
 
     Example:
+        >>> import numpy as np
+        >>> from jaxdist import clock
+        >>> from jaxdist.federated import Cohort, Fleet
+        >>> ones, speeds = np.ones(3, int), clock.constant([1.0, 1.0, 2.5])  # seconds per step
+        >>> fleet = Fleet(Cohort(3), sizes=ones, steps=ones, speeds=speeds)
+        >>> third = fedbuff(size=2).agenda(fleet).visits(2)
+        >>> int(third.client[0]), int(third.staleness[0])  # the slow client is two updates behind
+        (2, 2)
         >>> fedbuff(max_staleness=-1)
         Traceback (most recent call last):
         ValueError: max_staleness=-1: allowed are integers from 0

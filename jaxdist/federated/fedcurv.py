@@ -71,9 +71,20 @@ def fedcurv(
         ValueError: for other values; by the run, for a task without `predict`.
 
     Example:
-        >>> fedcurv(lam=-0.1)
-        Traceback (most recent call last):
-        ValueError: lam=-0.1: allowed are finite numbers from 0
+        A client takes two steps on the loss w^2 / 2 from w = 1. FedAvg's update would be -0.75.
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda w, *_: (w**2 / 2, ()), None, None)
+        >>> task = task._replace(predict=lambda w, *_: jnp.array([[w, 0.0]]))
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5), lambda t: 0.5), jnp.float32(1)
+        >>> counts = dict(examples=jnp.float32(1), steps=2, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> algorithm, others = fedcurv(lam=1.0), Curvature(1.0, 1.0, 1.0)  # F = 1 at w = 1
+        >>> float(algorithm.client(local, others, algorithm.client_state(x)).mean)
+        -0.3125
 
     Reference: Shoham et al. 2019: the algebra read in code of OpenFL and FedNTD; the proximal step
         and `normalize` are this library's.

@@ -78,6 +78,20 @@ def fedda(
         ValueError: for other values; by the run, if clients do not descend by SGD without momentum.
 
     Example:
+        A client takes two steps on the loss w^2 / 2 from w = 1. FedAvg's update would be -0.75.
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda w, *_: (w**2 / 2, ()), None, None)
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5), lambda t: 0.5), jnp.float32(1)
+        >>> counts = dict(examples=jnp.float32(1), steps=2, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> algorithm = fedda(b1=0.5)
+        >>> reply = algorithm.client(local, algorithm.server_state(x, solver), ())
+        >>> float(reply.mean["change"]), float(reply.mean["own"])  # the update, and its momentum P
+        (-0.5625, 0.625)
         >>> fedda(precond="server")
         Traceback (most recent call last):
         ValueError: precond='server': allowed with base='sgdm' is 'lagged'

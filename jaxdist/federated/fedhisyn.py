@@ -31,6 +31,14 @@ def fedhisyn(
             devices, or without a virtual clock.
 
     Example:
+        >>> import numpy as np
+        >>> from jaxdist import clock
+        >>> from jaxdist.federated import Cohort, Fleet
+        >>> ones, speeds = np.ones(3, int), clock.constant([1.0, 1.0, 2.0])  # seconds per step
+        >>> fleet = Fleet(Cohort(3), sizes=ones, steps=ones, speeds=speeds)
+        >>> visits = fedhisyn(classes=2).agenda(fleet).visits(0)
+        >>> visits.client.tolist(), visits.sends  # the two fast devices swap models once
+        ([1, 0, 0, 1, 2], 2)
         >>> fedhisyn(classes=0)
         Traceback (most recent call last):
         ValueError: classes=0: allowed are integers from 1
@@ -57,6 +65,13 @@ def tfedavg(*, interval: float = 1.0, weighting: Weighting = "uniform") -> Algor
         ValueError: for other values; when a run begins, without a virtual clock.
 
     Example:
+        >>> import numpy as np
+        >>> from jaxdist import clock
+        >>> from jaxdist.federated import Cohort, Fleet
+        >>> ones, speeds = np.ones(2, int), clock.constant([1.0, 3.0])  # seconds per step
+        >>> fleet = Fleet(Cohort(2), sizes=ones, steps=ones, speeds=speeds)
+        >>> tfedavg().agenda(fleet).visits(0).client.tolist()  # the fast device trains three times
+        [0, 0, 0, 1]
         >>> tfedavg(interval=0.5)
         Traceback (most recent call last):
         ValueError: interval=0.5: allowed are finite numbers from 1

@@ -28,6 +28,20 @@ def fedntd(*, beta: float = 1.0, tau: float = 1.0, weighting: Weighting = "examp
         ValueError: for other values; by the run, for a task without `predict`.
 
     Example:
+        The parameters are three logits, and the loss raises one that is not the label's. FedAvg's
+        update after two steps would be [0, 1, 0].
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda w, *_: (-w[1], ()), None, None)
+        >>> task = task._replace(predict=lambda w, *_: w[None])
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5), lambda t: 0.5), jnp.zeros(3)
+        >>> counts = dict(examples=jnp.float32(1), steps=2, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> [round(float(d), 2) for d in fedntd().client(local, (), ()).mean]
+        [0.0, 0.94, 0.06]
         >>> fedntd(beta=-1.0)
         Traceback (most recent call last):
         ValueError: beta=-1.0: allowed are finite numbers from 0

@@ -112,6 +112,12 @@ def fedadam(
         ValueError: for other values.
 
     Example:
+        >>> from jaxdist.federated import Total
+        >>> algorithm, x = fedadam(server_rate=0.1), jnp.zeros(2)
+        >>> total = Total(jnp.array([1.0, 100.0]), (), 1, 1, (), number=0, solver=None, key=None)
+        >>> x, _ = algorithm.server(x, algorithm.server_state(x, None), total)
+        >>> [round(float(each), 2) for each in x]  # mean updates of 1 and 100 give equal steps
+        [0.1, 0.1]
         >>> fedadam(b2=1.0)
         Traceback (most recent call last):
         ValueError: b2=1.0: allowed are numbers in [0, 0.999999999]

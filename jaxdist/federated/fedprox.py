@@ -21,9 +21,18 @@ def fedprox(*, mu: float = 0.01, weighting: Weighting = "examples") -> Algorithm
         ValueError: for other values.
 
     Example:
-        >>> fedprox(mu=-1.0)
-        Traceback (most recent call last):
-        ValueError: mu=-1.0: allowed are finite numbers from 0
+        A client takes two steps on the loss w^2 / 2 from w = 1. FedAvg's update would be -0.75.
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda w, *_: (w**2 / 2, ()), None, None)
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5), lambda t: 0.5), jnp.float32(1)
+        >>> counts = dict(examples=jnp.float32(1), steps=2, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> float(fedprox(mu=1.0).client(local, (), ()).mean)
+        -0.5
 
     Reference: Li et al. 2020. Read in code of FedJAX.
     """

@@ -54,6 +54,20 @@ def mimelite(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> 
         ValueError: for other values.
 
     Example:
+        A client takes two steps on the loss w^2 / 2 from w = 1, both with the server's momentum 1.
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda w, *_: (w**2 / 2, ()), None, None)
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5, 0.5), lambda t: 0.5), jnp.float32(1)
+        >>> counts = dict(examples=jnp.float32(1), steps=2, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> frozen = jax.tree.map(jnp.ones_like, solver.tx.init(x))
+        >>> update, gradient = mimelite().client(local, frozen, ()).mean
+        >>> float(update), float(gradient)
+        (-1.125, 1.0)
         >>> mimelite(server_rate=0.0)
         Traceback (most recent call last):
         ValueError: server_rate=0.0: allowed are finite numbers above 0

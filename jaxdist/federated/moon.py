@@ -32,6 +32,20 @@ def moon(*, mu: float = 1.0, tau: float = 0.5, weighting: Weighting = "examples"
         ValueError: for other values; by the run, if the model has no layers by name.
 
     Example:
+        The parameters are the features and the loss is 0, so only the contrastive term acts.
+
+        >>> import jax, jax.numpy as jnp, optax
+        >>> from jaxdist import federated, tasks
+        >>> task = tasks.Task(None, lambda *_: (0.0, ()), None, None)
+        >>> task = task._replace(features=lambda w, *_: w[None])
+        >>> example = jnp.zeros(1), jnp.zeros(1, int)
+        >>> batch = lambda t: (example, jnp.ones(1, bool), jax.random.key(0))
+        >>> solver, x = federated.Solver(optax.sgd(0.5), lambda t: 0.5), jnp.array([1.0, 0.0])
+        >>> counts = dict(examples=jnp.float32(1), steps=1, batches=1, number=0, rate=0.5)
+        >>> local = federated.Local(x, **counts, first=(), task=task, solver=solver, batch=batch)
+        >>> reply = moon().client(local, (), jnp.array([0.0, 1.0]))
+        >>> round(float(reply.mean[1]), 2)  # away from the client's previous model, [0, 1]
+        -0.12
         >>> moon(tau=0.0)
         Traceback (most recent call last):
         ValueError: tau=0.0: allowed are finite numbers above 0

@@ -80,7 +80,7 @@ def average_gradients(
         [-2.0, -2.0]
 
     Reference:
-        The textbook method; specification from memory.
+        The textbook method, from memory.
     """
     base.check_axis(axis)
     means = exchange.means(axis, compress, "changes", aggregate=aggregate)
@@ -177,7 +177,7 @@ def post_local_sgd(
         >>> rule = jaxdist.rules.post_local_sgd(workers.axis, period=16, after=1000)
 
     Reference:
-        Equation of the specification (Post-local SGD), from memory of the paper.
+        The post-local SGD paper; the equation is from memory, not checked against it.
     """
     checks.check_period("period", period)
     checks.check_integer("after", after, 0)

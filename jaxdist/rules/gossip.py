@@ -111,7 +111,7 @@ def one_peer_exponential(
         >>> rule = jaxdist.rules.one_peer_exponential(workers.axis)
 
     Reference:
-        Ying et al. 2021; equation of the specification, its exact mean checked.
+        Ying et al. 2021. The equation is from memory; the tests check the exact mean.
     """
     _check(axis, order, period)
     wire = exchange.wire(compress, "one_peer_exponential")

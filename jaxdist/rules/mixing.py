@@ -89,7 +89,7 @@ def gap_of_draws(graphs: Sequence[Topology]) -> float:
 def undirected(
     rule: str, argument: str, spec: Graphs, num: int, *, own_weights: bool = False
 ) -> tuple[Topology, ...]:
-    """The graphs of a specification, all with symmetric weights whose rows sum to 1.
+    """The graphs that `spec` names, all with symmetric weights whose rows sum to 1.
 
     Args:
         rule: who asks, and

@@ -108,7 +108,7 @@ def exponential(num: int, *, weights: str = "uniform") -> Topology:
         [3, 3, 3, 3, 3, 3, 3, 3]
 
     Reference:
-        Equation of the specification, from memory of Ying et al. (2021).
+        Ying et al. (2021); the equation is from memory.
     """
     return _shifts(num, _powers(num), weights, "exponential")
 
@@ -123,7 +123,7 @@ def one_peer_exponential(num: int, *, weights: str = "uniform") -> tuple[Topolog
         [[3, 0, 1, 2], [2, 3, 0, 1]]
 
     Reference:
-        Equation of the specification, from memory of Ying et al. (2021); the shifts are also those
+        Ying et al. (2021); the equation is from memory. The shifts are also those
         read in facebookresearch/stochastic_gradient_push graph_manager.py, one peer.
     """
     if num == 1:

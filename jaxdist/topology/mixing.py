@@ -27,7 +27,7 @@ def metropolis(graph: nx.Graph) -> np.ndarray:
         [[0.667, 0.333, 0.0], [0.333, 0.333, 0.333], [0.0, 0.333, 0.667]]
 
     Reference:
-        Equation of the specification, from memory of Xiao and Boyd.
+        Xiao and Boyd; the equation is from memory.
     """
     _check_undirected(graph, "metropolis")
     edges = adjacency(graph)

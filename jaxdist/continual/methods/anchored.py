@@ -23,6 +23,14 @@ def l2(*, strength: float = 0.003) -> Method:
         strength: at least 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = l2(strength=0.5)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> l2(strength=-1.0)
         Traceback (most recent call last):
         ValueError: strength=-1.0: allowed are numbers in [0, inf]
@@ -41,6 +49,14 @@ def ewc(*, strength: float = 30.0, labels: Labels = "all") -> Method:
         labels: of the Fisher information, as of `fisher`.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = ewc(strength=10.0)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> ewc(labels="some")
         Traceback (most recent call last):
         ValueError: labels='some': allowed are 'all', 'sample', 'pred', 'true'
@@ -61,6 +77,14 @@ def online_ewc(*, strength: float = 30.0, decay: float = 1.0, labels: Labels = "
         labels: of the Fisher information, as of `fisher`.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = online_ewc(strength=10.0)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> online_ewc(decay=2.0)
         Traceback (most recent call last):
         ValueError: decay=2.0: allowed are numbers in [0, 1]
@@ -80,6 +104,14 @@ def mas(*, strength: float = 0.03) -> Method:
         strength: at least 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = mas(strength=0.1)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> mas(strength=-1.0)
         Traceback (most recent call last):
         ValueError: strength=-1.0: allowed are numbers in [0, inf]
@@ -104,6 +136,14 @@ def si(*, strength: float = 6.0, damping: float = 0.1) -> Method:
         damping: xi, above 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = si(strength=1.0)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> si(damping=0.0)
         Traceback (most recent call last):
         ValueError: damping=0.0: allowed are finite numbers above 0

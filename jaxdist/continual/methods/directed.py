@@ -52,6 +52,14 @@ def dco(
         distance: above 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = dco(units=64, rounds=100, gradients=8)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> dco(distance=0.0)
         Traceback (most recent call last):
         ValueError: distance=0.0: allowed are finite numbers above 0
@@ -97,6 +105,14 @@ def dco_comp(
         distance: above 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = dco_comp(common=64, units=64, rounds=100, gradients=8)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> dco_comp(gradients=3)
         Traceback (most recent call last):
         ValueError: gradients=3: allowed are even numbers

@@ -22,6 +22,14 @@ def lwf(*, strength: float = 1.0, temperature: float = 2.0) -> Method:
         temperature: T, above 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="domain")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = lwf()
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.65)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> lwf(temperature=0.0)
         Traceback (most recent call last):
         ValueError: temperature=0.0: allowed are finite numbers above 0

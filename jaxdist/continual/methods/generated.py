@@ -61,6 +61,14 @@ def dgr(*, memory_batch: int = 32, latent: int = 20, steps: int = 1000) -> Metho
         steps: of Adam for each generator, with 64 examples each, from 1.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = dgr(steps=100)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> dgr(steps=0)
         Traceback (most recent call last):
         ValueError: steps=0: allowed are integers from 1
@@ -99,6 +107,14 @@ def lgr(
         steps: of Adam for each generator, with 64 examples each, from 1.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=(16,))
+        >>> method = lgr(features=16, steps=100)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> lgr(features=0)
         Traceback (most recent call last):
         ValueError: features=0: allowed are integers from 1

@@ -22,6 +22,14 @@ def agem(*, capacity: int = 500, memory_batch: int = 64) -> Method:
         memory_batch: examples drawn in each step, from 1.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = agem(capacity=500)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> agem(memory_batch=0)
         Traceback (most recent call last):
         ValueError: memory_batch=0: allowed are integers from 1
@@ -51,6 +59,14 @@ def gem(*, capacity: int = 500, memory_batch: int = 64, margin: float = 0.0) -> 
         margin: at least 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = gem(capacity=500)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> gem(margin=-1.0)
         Traceback (most recent call last):
         ValueError: margin=-1.0: allowed are numbers in [0, inf]

@@ -28,6 +28,14 @@ def er(*, capacity: int = 500, memory_batch: int = 32) -> Method:
         memory_batch: examples drawn in each step, from 1.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = er(capacity=500)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> er(capacity=0)
         Traceback (most recent call last):
         ValueError: capacity=0: allowed are integers from 1
@@ -63,6 +71,14 @@ def derpp(
         beta: of the labels, at least 0.
 
     Example:
+        >>> import optax
+        >>> from jaxdist import continual, data, models
+        >>> stream = continual.split(data.digits(), tasks=2, scenario="class")
+        >>> model = models.mlp(stream.x.shape[2:], stream.outputs, widths=())
+        >>> method = derpp(capacity=500)
+        >>> result = continual.learn(model, stream, method, optax.sgd(0.1), steps=100)
+        >>> bool(result.R[0, -1].min() > 0.5)  # final accuracy on both tasks; plain SGD fails this
+        True
         >>> derpp(alpha=-1.0)
         Traceback (most recent call last):
         ValueError: alpha=-1.0: allowed are finite numbers from 0
