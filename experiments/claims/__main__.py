@@ -26,15 +26,26 @@ from jaxdist.training import record
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and runs or writes what it asks for."""
     parser = cli.Parser(
-        prog="python -m experiments.claims", description="What the papers' abstracts say, tested."
+        prog="python -m experiments.claims", description="Tests the papers' claims."
     )
-    parser.add_argument("--run", nargs="+", choices=EVIDENCE, default=[], metavar="NAME")
-    parser.add_argument("--workdir", type=cli.path, help="folder for what is run")
+    parser.add_argument(
+        "--run",
+        nargs="+",
+        choices=EVIDENCE,
+        default=[],
+        metavar="NAME",
+        help="runs to repeat, replacing their stored numbers; CLAIMS.md lists the names",
+    )
+    parser.add_argument(
+        "--workdir", type=cli.path, help="folder for the runs; interrupted runs resume"
+    )
     parser.add_argument("--data", default=FASHION_MNIST, help="folder of Fashion-MNIST's files")
-    parser.add_argument("--table", action="store_true", help="write CLAIMS.md")
+    parser.add_argument(
+        "--table", action="store_true", help="write CLAIMS.md from the stored numbers"
+    )
     args = parser.parse_args(argv)
     if bool(args.run) != bool(args.workdir) or not (args.run or args.table):
-        parser.error("allowed are --run NAME with --workdir, --table, or both")
+        parser.error("expected --run NAME with --workdir, --table, or both")
     for name in args.run:
         run(name, args.workdir / name, args.data)
     if args.table:

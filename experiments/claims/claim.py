@@ -1,13 +1,12 @@
 """What a claim is, and how numbers decide about it."""
 
 import enum
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
 from scipy import stats
-
-from jaxdist.reporting.seeds import spread
 
 Numbers = Mapping[str, Mapping[str, Sequence[float]]]
 """What a study found: by row and measure a value for each seed."""
@@ -16,35 +15,44 @@ Numbers = Mapping[str, Mapping[str, Sequence[float]]]
 class Verdict(enum.StrEnum):
     """What is said of a claim."""
 
-    HOLDS = "holds"
-    FAILS = "does not hold"
-    UNCLEAR = "not at this scale"
-    UNTESTED = "cannot be tested here"
-    OPEN = "not run yet"
+    HOLDS = "supported"
+    FAILS = "not supported"
+    UNCLEAR = "inconclusive"
+    UNTESTED = "not tested"
+    OPEN = "not run"
 
 
 class Finding(NamedTuple):
-    """A verdict, and the numbers that it rests on."""
+    """A verdict, the means behind it, and their difference with its confidence interval."""
 
     verdict: Verdict
     result: str = ""
+    difference: str = ""
 
 
 Judge = Callable[[Numbers], Finding]
 
-PROOF = "a theorem, which no run can show"
-"""Why there is no evidence."""
+PROOF = "a theorem"
+"""Why a claim is not tested."""
+
+LABELS = {
+    "given drops": "step decay",
+    "with a temperature": "temperature scaling",
+    "mean of 136": "136 channels",
+}
+"""How the page names baselines whose stored names are not the standard terms."""
 
 
 class Claim(NamedTuple):
-    """A sentence of an abstract that can be checked.
+    """A statement that one comparison can test.
 
     Attributes:
-        says: it, in our words.
-        evidence: the name of what tests it, a key of `EVIDENCE`; None if it cannot be tested here.
-        judge: decides by its numbers; without evidence the verdict itself.
-        why: a remark on the verdict.
-        reason: why it does not hold, if so: a claim of our own, with its own evidence.
+        says: the statement, in our words.
+        evidence: the run that tests it, a key of `EVIDENCE`; None if it is not tested.
+        judge: gives the verdict from the run's numbers; without evidence, the verdict itself.
+        why: why it is not tested.
+        reason: an explanation of a failure that was tested after the fact, as a claim with its own
+            evidence. Without one, a claim that is not supported is shown with "cause unknown".
     """
 
     says: str
@@ -55,11 +63,42 @@ class Claim(NamedTuple):
 
 
 class Paper(NamedTuple):
-    """A paper: what it is about, where it is, and what its abstract claims."""
+    """A paper, the tests of its claims, and our own questions about its method.
+
+    In `result` and the notes, `{run|row|measure|format}` stands for the mean of stored numbers.
+    The words around such a figure are not generated: check them when a run is repeated.
+
+    Attributes:
+        about: the paper's short name.
+        source: its authors or identifier.
+        says: its main claim, for the summary.
+        result: what happened here, for the summary.
+        claims: tests of what its abstract claims. Only these count in its verdict.
+        note: the setting and limits of those tests.
+        questions: tests of what the abstract does not claim.
+        questions_note: their setting, and further measurements.
+    """
 
     about: str
     source: str
+    says: str
+    result: str
     claims: Sequence[Claim]
+    note: str = ""
+    questions: Sequence[Claim] = ()
+    questions_note: str = ""
+
+
+def listed(
+    evidence: str, of: str, names: Sequence[str], row: str = "{}", shown: str = ".1%"
+) -> str:
+    """Text for a note that lists several methods, each with the mean of a stored measure.
+
+    Example:
+        >>> listed("permuted", "accuracy", ["er", "si"], "permuted, {}")
+        'er {permuted|permuted, er|accuracy|.1%}, si {permuted|permuted, si|accuracy|.1%}'
+    """
+    return ", ".join(f"{name} {{{evidence}|{row.format(name)}|{of}|{shown}}}" for name in names)
 
 
 def ahead(
@@ -67,7 +106,7 @@ def ahead(
     *others: str,
     of: str,
     scale: float = 100,
-    unit: str = " %",
+    unit: str = "%",
     less: bool = False,
     margin: float = 0,
 ) -> Judge:
@@ -93,12 +132,10 @@ def ahead(
         found = {row: interval(each) for row, each in apart.items()}
         verdict = decide([*found.values()], margin)
         hardest = min(found, key=lambda row: found[row][verdict == Verdict.FAILS])
-        shown = [f"{row}: {spread(values[row], unit=unit)}" for row in (ours, hardest)]
-        difference = values[ours] - values[hardest]
-        mean, low, high = (round(x, 4) + 0.0 for x in (difference.mean(), *interval(difference)))
-        won = f"ahead with {(apart[hardest] > 0).sum()} of {len(difference)}"
-        shown.append(f"difference {mean:+.3g} ({low:.3g} to {high:.3g}), {won}")
-        return Finding(verdict, "; ".join(shown))
+        means = f"{values[ours].mean():.4g} vs {values[hardest].mean():.4g}{unit}"
+        if len(others) > 1:
+            means += f" ({_label(hardest, others)})"
+        return Finding(verdict, means, _difference(values[ours] - values[hardest]))
 
     return judge
 
@@ -108,7 +145,8 @@ def above(row: str, bound: float, *, of: str, scale: float = 1, unit: str = "") 
 
     def judge(numbers: Numbers) -> Finding:
         values = scale * np.asarray(numbers[row][of], float)
-        return Finding(decide([interval(values)], bound), f"{row}: {spread(values, unit=unit)}")
+        means = f"{values.mean():.4g} vs {bound:g}{unit} (threshold)"
+        return Finding(decide([interval(values)], bound), means, _difference(values - bound))
 
     return judge
 
@@ -119,7 +157,7 @@ def always(row: str, *, of: str) -> Judge:
     def judge(numbers: Numbers) -> Finding:
         values = numbers[row][of]
         verdict = Verdict.HOLDS if all(values) else Verdict.FAILS
-        return Finding(verdict, f"{row}: {of} in {int(sum(values))} of {len(values)}")
+        return Finding(verdict, f"{int(sum(values))} of {len(values)} runs")
 
     return judge
 
@@ -143,3 +181,16 @@ def decide(intervals: Sequence[tuple[float, float]], bound: float) -> Verdict:
     if all(low > bound for low, _ in intervals):
         return Verdict.HOLDS
     return Verdict.FAILS if any(high < bound for _, high in intervals) else Verdict.UNCLEAR
+
+
+def _difference(values: np.ndarray) -> str:
+    """The mean of paired differences, with its confidence interval."""
+    mean, low, high = (round(x, 4) + 0.0 for x in (values.mean(), *interval(values)))
+    return f"{mean:+.3g} [{low:.3g}, {high:.3g}]"
+
+
+def _label(row: str, rows: Sequence[str]) -> str:
+    """A baseline's name, without the setting that all baselines share."""
+    parts = lambda name: re.split(r", |: |^rule=", name)
+    name = ", ".join(part for part in parts(row) if not all(part in parts(each) for each in rows))
+    return LABELS.get(name, name)

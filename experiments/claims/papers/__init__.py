@@ -11,10 +11,10 @@ from experiments.claims.papers import (
 
 PAPERS = {
     "Distributed training": distributed.PAPERS,
-    "Flat minima, losses and optimizers": flatness.PAPERS,
-    "Federated learning": federated.PAPERS,
+    "Flat minima, losses and optimisers": flatness.PAPERS,
+    "Federated learning and distillation": federated.PAPERS,
     "Continual learning": continual.PAPERS,
-    "What to label": labelling.PAPERS,
+    "Active learning": labelling.PAPERS,
     "Vision, explanations and uncertainty": seeing.PAPERS,
 }
 """By field."""

@@ -1,62 +1,57 @@
 """Tasks one after the other."""
 
-from experiments.claims.claim import Claim, Paper, above, ahead
+from experiments.claims.claim import Claim, Paper, above, ahead, listed
 
-RISE = {"of": "log10 of the rise", "scale": 1, "unit": " (log10)"}
+RISE = {"of": "log10 of the rise", "scale": 1, "unit": ""}
 UNKNOWN = "split(scenario='domain'), "
 AMONG_ALL = "split(scenario='class'), "
+METHODS = ("joint", "derpp", "er", "gem", "online_ewc", "ewc", "dgr", "agem", "dco_comp", "lwf")
 
 PAPERS = [
     Paper(
-        "DCO: no steps along the steepest directions of earlier tasks",
+        "DCO",
         "arXiv 2011.12581, ECML-PKDD 2022",
+        "Low-loss regions resemble cones; staying inside them beats EWC and SI",
+        "The geometry appears; no clear accuracy gain",
         [
             Claim(
-                "The loss is steep along few directions of the descent, and flat along the others",
+                "Only the top directions are steep",
                 "cone",
                 ahead("direction 1", "direction 11", "direction 101", **RISE),
             ),
-            Claim(
-                "The flat region opens like a cone along the descent",
-                "cone",
-                ahead("onward 0", "onward 20", **RISE),
-            ),
-            Claim(
-                "It forgets less than EWC and SI where tasks are unknown",
-                "split",
-                ahead(*(UNKNOWN + name for name in ("dco", "ewc", "si")), of="accuracy"),
-                "it sees five epochs more of each task",
-            ),
-            Claim(
-                "It forgets less than EWC and SI where the pixels of each task are permuted",
-                "permuted",
-                ahead(*(f"permuted, {name}" for name in ("dco", "ewc", "si")), of="accuracy"),
-            ),
-            Claim(
-                "It forgets less than EWC and SI among all classes",
-                "split",
-                ahead(*(AMONG_ALL + name for name in ("dco", "ewc", "si")), of="accuracy"),
-                "all three know little but the last task",
-            ),
-        ],
-    ),
-    Paper(
-        "TAME: an expert for each task, which nobody announces",
-        "arXiv 2210.03869, CVPRW 2024",
-        [
-            Claim(
-                "The loss tells when a new task begins: all five changes, and no others",
-                "tame",
-                above("warm-up 10", 4.99, of="changes"),
-            ),
-            Claim(
-                "The experts know their tasks: to more than 95 %",
-                "tame",
-                above("warm-up 10", 95, of="accuracy", scale=100, unit=" %"),
-            ),
+            Claim("The cone widens", "cone", ahead("onward 0", "onward 20", **RISE)),
             *(
                 Claim(
-                    f"Among all classes it is better than {whom}, told when tasks change",
+                    f"Beats EWC and SI, {scenario}",
+                    evidence,
+                    ahead(*(stream + name for name in ("dco", "ewc", "si")), of="accuracy"),
+                )
+                for scenario, evidence, stream in (
+                    ("domain-incremental", "split", UNKNOWN),
+                    ("permuted", "permuted", "permuted, "),
+                    ("class-incremental", "split", AMONG_ALL),
+                )
+            ),
+        ],
+        "The first two rows give log10 of the loss increase. DCO trains five extra epochs per "
+        "task.",
+        questions_note="Experience replay (`er`, `derpp`) beats every penalty. Final accuracies on "
+        "permuted digits: "
+        + listed("permuted", "accuracy", (*METHODS, "mas", "l2", "lgr", "sgd"), "permuted, {}")
+        + ". Class-incremental: "
+        + listed("split", "accuracy", ("derpp", "er", "lwf", "si", "agem", "sgd"), AMONG_ALL + "{}")
+        + ".",
+    ),
+    Paper(
+        "TAME",
+        "arXiv 2210.03869, CVPRW 2024",
+        "Detects task changes from the loss; beats methods given task identities",
+        "Works on digits, without beating replay; much worse on Fashion-MNIST",
+        [
+            Claim("Detects all five task changes", "tame", above("warm-up 10", 4.99, of="changes")),
+            *(
+                Claim(
+                    f"Beats {whom}",
                     "tame",
                     ahead("warm-up 10", *(AMONG_ALL + name for name in names), of="among all"),
                 )
@@ -65,23 +60,30 @@ PAPERS = [
                     ("replay", ("er",)),
                 )
             ),
+            Claim("other task-agnostic methods", why="none is implemented"),
+        ],
+        "Accuracy is class-incremental, before pruning; the untuned baselines know the task "
+        "boundaries. On Fashion-MNIST, TAME misses task changes, merges tasks and misclassifies "
+        "about half the images: see `experiments/studies/continual/`.",
+        [
             Claim(
-                "It is better than other methods that know no tasks",
-                why="no other method that works without the tasks' borders is here",
-            ),
+                "Experts exceed 95%, given the task",
+                "tame",
+                above("warm-up 10", 95, of="accuracy", scale=100, unit="%"),
+            )
         ],
     ),
     Paper(
-        "What features forget",
+        "Feature forgetting†",
         "arXiv 2205.13359",
+        "Features are forgotten; gating adapters mitigate this",
+        "Features are forgotten; gates make no clear difference",
         [
             Claim(
-                "Features forget, not only the last layer",
-                "features",
-                above("width 16", 0, of="feature forgetting"),
+                "Features are forgotten", "features", above("width 16", 0, of="feature forgetting")
             ),
             Claim(
-                "A factor for each unit and task, as adapters have it, helps",
+                "Gates reduce forgetting",
                 "features",
                 ahead(
                     "width 16, gates",
@@ -93,20 +95,20 @@ PAPERS = [
                 ),
             ),
         ],
+        "Means are the drop in linear-probe accuracy.",
     ),
     Paper(
-        "ConFER: continual learning of facial expressions",
-        "abstract alone",
-        [
+        "ConFER",
+        "Continual Facial Expression Recognition benchmark",
+        "Continual learning reaches state-of-the-art expression recognition",
+        "Only the protocol is implemented",
+        [Claim("accuracy on faces", why="the data need a licence")],
+        questions=[
             Claim(
-                "A network that learns one task after the other forgets the earlier ones",
+                "SGD forgets over half of earlier classes",
                 "split",
-                above(f"{AMONG_ALL}sgd", 50, of="forgetting", scale=100, unit=" %"),
-            ),
-            Claim(
-                "Continual learning is as good as the best on faces",
-                why="the faces need a licence; `studies.continual.confer` has the protocol",
-            ),
+                above(f"{AMONG_ALL}sgd", 50, of="forgetting", scale=100, unit="%"),
+            )
         ],
     ),
 ]

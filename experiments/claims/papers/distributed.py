@@ -3,40 +3,39 @@
 from experiments.claims.claim import PROOF, Claim, Paper, ahead
 from experiments.studies.tuned.grids import LONELY
 
-RIVALS = {"EASGD and LSGD": ("EASGD", "LSGD"), "local SGD": ("local SGD",)}
+RIVALS, LOCAL = ("EASGD", "LSGD"), ("local SGD",)
 EIGHT = ("centre_8", "8 workers")
+RARE = ("periods", "every 64 steps")
 GOSSIP = "few classes"
 WEIGHTS = "weights"
 SKEWED = Claim(
-    "a worker with few classes has the smallest gradients, and so most of the weight: with norms "
-    'on examples of all classes (`norm_source="probe"`) it does not happen',
+    "Workers with few classes dominate the weights: norms on shared examples "
+    '(`norm_source="probe"`) are better',
     WEIGHTS,
     ahead("few classes, probe norms", "few classes, training norms", of="accuracy"),
 )
 UNEQUAL = {
     workers: Claim(
-        "where all shards are good, unequal weights waste some: with the same rate, a whole pull "
-        "and no prox, equal weights are ahead",
+        f"Equal weights beat MGRAWA's on IID shards, all else equal, {workers} workers",
         WEIGHTS,
         ahead(f"{workers} workers, local SGD", f"{workers} workers, training norms", of="accuracy"),
     )
     for workers in (8, 16)
 }
 LEADERS = Claim(
-    "most of it comes from the skew: with IID shards it is less than a point behind",
+    "On IID shards AL-DSGD is within one point of D-PSGD",
     "stability",
     ahead("IID at x 0.25, AL-DSGD", "IID at x 0.25, D-PSGD", of="worst worker", margin=-1),
 )
-TRACE = {"scale": 1, "unit": " (log10)", "less": True}
+TRACE = {"scale": 1, "unit": "", "less": True}
 EQUAL_LOSS = "log10 of the trace at equal loss"
 LOSS = Claim(
-    "the trace falls with the training loss, which local SGD brings lower: at the same rate and "
-    "loss they are level, to 0.02",
+    "At equal learning rate and loss, MGRAWA's log10 trace is within 0.02 of local SGD's",
     "same_rate",
     ahead("rate x 2, MGRAWA", "rate x 2, local SGD", of=EQUAL_LOSS, margin=-0.02, **TRACE),
 )
 STALE = Claim(
-    "both hide the link, and late averages need more steps: AD-PSGD is ahead on a fast link too",
+    "Delayed averages need more steps: AD-PSGD also beats LASGD on a fast link",
     "clock",
     ahead("AD-PSGD", "LASGD", of="steady, fast link", scale=1, unit=" s", less=True),
 )
@@ -69,79 +68,61 @@ def _grawa(
     ]
 
 
+def _against(others: tuple[str, ...]) -> list[Claim]:
+    """GRAWA's claims against these baselines. The explanations apply to local SGD only."""
+    unequal, loss = (UNEQUAL, LOSS) if others == LOCAL else ({}, None)
+    claims = _grawa("converges faster", EIGHT, others, unequal.get(8), of="over the run")
+    for workers in (4, 8, 16):
+        at = f"centre_{workers}", f"{workers} workers"
+        claims += _grawa(
+            f"ends better, {workers} workers", at, others, unequal.get(workers), of="accuracy"
+        )
+    claims += _grawa(
+        "wins with 4x fewer syncs", RARE, others, theirs="every 16 steps", of="accuracy"
+    )
+    return claims + _grawa("ends flatter", EIGHT, others, loss, of="log10 of the trace", **TRACE)
+
+
 def _on_digits(ours: str, others, skewed: bool) -> Claim:
-    where = "where workers have few classes each" if skewed else "with the defaults"
     return Claim(
-        f"{ours.upper().replace('_', '-')} ends at a better optimum on the digits, {where}",
+        f"{ours.upper().replace('_', '-')} ends better untuned, {'non-IID' if skewed else 'IID'}",
         "digits_skewed" if skewed else "digits",
         ahead(f"rule={ours}", *(f"rule={other}" for other in others), of="test_accuracy"),
         reason=SKEWED if skewed and "grawa" in ours else None,
     )
 
 
+def _on_graph(says: str, of: str) -> Claim:
+    rows = (f"{GOSSIP}, {name}" for name in ("AL-DSGD", "D-PSGD", "MATCHA"))
+    return Claim(says, "graph", ahead(*rows, of=of))
+
+
 PAPERS = [
     Paper(
-        "MGRAWA and LGRAWA: pulled to a mean that trusts workers with small gradients",
+        "GRAWA",
         "Dimlioglu and Choromanska, AISTATS 2024",
+        "Faster convergence and better, flatter optima with less communication",
+        "With 8 workers, MGRAWA ({centre_8|8 workers, MGRAWA|accuracy|.1%}) beats lightly tuned "
+        "EASGD ({centre_8|8 workers, EASGD|accuracy|.1%}) and LSGD, but not local SGD "
+        "({centre_8|8 workers, local SGD|accuracy|.1%}); its defaults collapse on non-IID shards",
         [
-            *(
-                claim
-                for whom, others in RIVALS.items()
-                for claim in _grawa(
-                    f"converges faster than {whom}, with 8 workers",
-                    EIGHT,
-                    others,
-                    UNEQUAL[8],
-                    of="over the run",
-                )
-            ),
-            *(
-                claim
-                for workers in (8, 4, 16)
-                for whom, others in RIVALS.items()
-                for claim in _grawa(
-                    f"ends at a better optimum than {whom}, with {workers} workers",
-                    (f"centre_{workers}", f"{workers} workers"),
-                    others,
-                    UNEQUAL[max(workers, 8)],
-                    of="accuracy",
-                )
-            ),
+            *_against(RIVALS),
             *_grawa(
-                "needs few syncs: one in 32 steps costs less than a point beside all-reduce",
-                EIGHT,
-                ("all-reduce",),
-                of="accuracy",
-                margin=-1,
+                "within one point of all-reduce", EIGHT, ("all-reduce",), of="accuracy", margin=-1
             ),
-            *(
-                claim
-                for whom, others in RIVALS.items()
-                for claim in _grawa(
-                    f"needs fewer syncs than {whom}: it is better with a quarter of them",
-                    ("periods", "every 64 steps"),
-                    others,
-                    UNEQUAL[8],
-                    theirs="every 16 steps",
-                    of="accuracy",
-                )
-            ),
-            *(
-                claim
-                for whom, others in RIVALS.items()
-                for claim in _grawa(
-                    f"ends in a flatter optimum than {whom}",
-                    EIGHT,
-                    others,
-                    LOSS,
-                    of="log10 of the trace",
-                    **TRACE,
-                )
-            ),
+            Claim("convergence", why=PROOF),
+        ],
+        "The baselines are EASGD, whose pull strength was not tuned, and LSGD, which got three "
+        "learning rates. The default is 8 workers and a sync every 32 steps. Convergence speed is "
+        "mean accuracy over training; sharpness is log10 of the Hessian trace. In one untuned, "
+        "asynchronous simulation on Fashion-MNIST ([Results](RESULTS.md)), GRAWA was within noise "
+        "of local SGD.",
+        [
+            *_against(LOCAL),
             *_grawa(
-                "is in flatter regions than local SGD, at the same rate and training loss",
+                "is flatter at equal loss",
                 ("same_rate", "rate x 2"),
-                ("local SGD",),
+                LOCAL,
                 of=EQUAL_LOSS,
                 **TRACE,
             ),
@@ -152,75 +133,80 @@ PAPERS = [
             ),
             *(
                 Claim(
-                    f"MGRAWA's weights give a better optimum than equal ones: {setting}",
+                    f"MGRAWA wins if one worker has {fault}",
                     WEIGHTS,
                     ahead(f"{setting}, training norms", f"{setting}, local SGD", of="accuracy"),
-                    reason=UNEQUAL[8],
                 )
-                for setting in ("one noisy worker", "one with wrong labels")
+                for setting, fault in (
+                    ("one noisy worker", "noisy gradients"),
+                    ("one with wrong labels", "label noise"),
+                )
             ),
-            Claim("They converge, in convex and in non-convex problems", why=PROOF),
         ],
+        "The baseline is local SGD, joined by EASGD and LSGD in the untuned rows.",
     ),
     Paper(
-        "AL-DSGD: neighbours with a low loss, or many neighbours, count more",
+        "AL-DSGD",
         "He, Wang and Choromanska 2024, arXiv 2405.11389",
+        "Faster convergence and better test accuracy in decentralised training",
+        "Slightly faster; no clear final gain ({graph|few classes, AL-DSGD|accuracy|.1%}, MATCHA "
+        "{graph|few classes, MATCHA|accuracy|.1%})",
         [
-            *(
-                Claim(
-                    says,
-                    "graph",
-                    ahead(
-                        *(f"{GOSSIP}, {name}" for name in ("AL-DSGD", "D-PSGD", "MATCHA")), of=of
-                    ),
-                    "it sends twice the bytes of D-PSGD and four times those of MATCHA",
-                )
-                for says, of in (
-                    ("It converges faster than D-PSGD and MATCHA", "over the run"),
-                    ("Its models are better on test data", "accuracy"),
-                    ("So is its worst worker, over the run", "worst worker"),
-                    ("So is a worker with one neighbour, over the run", *LONELY),
-                )
-            ),
+            _on_graph("Converges faster", "over the run"),
+            _on_graph("Ends better", "accuracy"),
+            _on_graph("Helps a worker with one neighbour", *LONELY),
             Claim(
-                "Where communication is scarce it is better for the same bytes",
+                "Beats D-PSGD at equal bytes",
                 "graph",
                 ahead(f"{GOSSIP}, AL-DSGD, half of the edges", f"{GOSSIP}, D-PSGD", of="accuracy"),
             ),
+            *(_on_digits("al_dsgd", ("dpsgd", "matcha"), skewed) for skewed in (False, True)),
+            Claim("convergence", why=PROOF),
+        ],
+        "The tuned comparisons use non-IID shards on a sparse graph, where AL-DSGD sends twice the "
+        "bytes of D-PSGD and four times those of MATCHA.",
+        [
+            _on_graph("Better when tuned", "worst worker"),
             *(
                 Claim(
-                    f"Its worst worker is better at a constant rate that is {which}",
+                    f"Better at a {which} constant learning rate",
                     "stability",
                     ahead(
                         *(f"rate x {rate}, {name}" for name in ("AL-DSGD", "D-PSGD", "MATCHA")),
                         of="worst worker",
                     ),
-                    reason=LEADERS,
+                    reason=LEADERS if which == "low" else None,
                 )
-                for rate, which in ((0.25, "low"), (4, "usual"), (16, "at the edge of stability"))
+                for rate, which in ((0.25, "low"), (4, "typical"), (16, "barely stable"))
             ),
-            *(_on_digits("al_dsgd", ("dpsgd", "matcha"), skewed) for skewed in (False, True)),
-            Claim("It converges", why=PROOF),
         ],
+        "These rows compare the worst worker, averaged over training.",
     ),
     Paper(
-        "LASGD: local SGD whose averages arrive late",
+        "LASGD†",
         "Avidor et al. 2022, arXiv 2203.13085",
+        "Trains faster than all-reduce SGD and gossip",
+        "Beats all-reduce on slow links or variable steps, but not gossip or local SGD; behind "
+        "all-reduce with a [persistent straggler](RESULTS.md)",
         [
             Claim(
-                f"It reaches an accuracy earlier than {whom}, {where}",
+                f"Faster than {whom}, {where}",
                 "clock",
                 ahead("LASGD", *others, of=of, scale=1, unit=" s", less=True),
-                reason=STALE if "slow" in of else None,
+                reason=STALE if "slow" in of and whom == "gossip" else None,
             )
             for where, of in (
-                ("where steps take very unequal times", "unsteady, fast link"),
-                ("where the link is slow", "steady, slow link"),
+                ("variable step times", "unsteady, fast link"),
+                ("slow link", "steady, slow link"),
             )
-            for whom, others in (
-                ("SGD with all-reduce", ("all-reduce",)),
-                ("gossip", ("AD-PSGD", "SGP")),
-            )
+            for whom, others in (("all-reduce", ("all-reduce",)), ("gossip", ("AD-PSGD", "SGP")))
         ],
+        "Times are simulated seconds to 95% accuracy. Infrequent averaging gives the gain: local "
+        "SGD takes {clock|local SGD|unsteady, fast link|.1f} s with variable step times and "
+        "{clock|local SGD|steady, slow link|.1f} s on the slow link. With steady workers and a "
+        "fast link, LASGD ({clock|LASGD|steady, fast link|.1f} s) is slower than all-reduce "
+        "({clock|all-reduce|steady, fast link|.1f} s). With a persistent straggler on "
+        "Fashion-MNIST, untuned LASGD ended behind all-reduce and asynchronous local SGD: see "
+        "[Results](RESULTS.md).",
     ),
 ]

@@ -1,18 +1,18 @@
 """Many clients: their drift, their speeds, their momentum; teachers that come and go."""
 
-from experiments.claims.claim import Claim, Paper, ahead, always
+from experiments.claims.claim import Claim, Paper, ahead, always, listed
 
-ROUNDS = {"of": "steps", "scale": 1, "unit": " rounds", "less": True}
-UPLOADS = {"of": "uploads", "scale": 1, "unit": " models", "less": True}
+ROUNDS = {"of": "steps", "scale": 1, "unit": "", "less": True}
+UPLOADS = {"of": "uploads", "scale": 1, "unit": "", "less": True}
 CURVED = ("fedcurv", "fedavg", "fedprox")
 SIX = ("FedAvg", "FedProx", "SCAFFOLD", "FedAT", "TFedAvg", "TAFedAvg")
-WHOLE = "what helps are its last rounds, with whole batches: see RESULTS.md"
+BASES = ("SGD with momentum", "Adam", "Adagrad")
 
 
 def _fedhisyn(says: str, evidence: str, setting: str) -> Claim:
     rows = lambda *names: (f"{setting}, 10 of 100, {name}" for name in names)
     reason = Claim(
-        "what helps is that fast devices train on, not the rings: TFedAvg has none",
+        "Keeping fast devices busy suffices: TFedAvg, without rings, beats FedAvg",
         evidence,
         ahead(*rows("TFedAvg", "FedAvg"), **UPLOADS),
     )
@@ -21,66 +21,68 @@ def _fedhisyn(says: str, evidence: str, setting: str) -> Claim:
 
 PAPERS = [
     Paper(
-        "FedCurv: clients are held where the losses of others curve",
+        "FedCurv",
         "Shoham et al. 2019",
+        "Beats competing methods on non-IID clients",
+        "Within noise of FedAvg, at three times the upload",
         [
             Claim(
-                "Clients of few classes reach an accuracy earlier than with FedAvg and FedProx, "
-                f"with {passes} in a round",
+                f"Fewer rounds, {passes}",
                 "fedcurv",
                 ahead(*(f"E = {epochs}, {name}" for name in CURVED), **ROUNDS),
-                why,
             )
-            for epochs, passes, why in (
-                (1, "one pass over their examples", "no client drifts in one pass"),
-                (5, "five passes", "the first time swings by more than the methods differ"),
-            )
+            for epochs, passes in ((1, "1 local epoch"), (5, "5 local epochs"))
         ],
+        "Means are rounds to 75% accuracy, against FedAvg and FedProx.",
     ),
     Paper(
-        "FedHiSyn: rings of clients that are as fast as each other",
+        "FedHiSyn†",
         "arXiv 2206.10546",
+        "Rings of similar devices beat six baselines",
+        "Beats FedAvg, but the rings add nothing",
         [
-            _fedhisyn(
-                "It needs less than six others until an accuracy, with IID clients",
-                "fedhisyn",
-                "iid",
-            ),
-            _fedhisyn(
-                "So it does where clients have few classes", "fedhisyn_skewed", "dirichlet_quantity"
-            ),
+            _fedhisyn("Fewest uploads, IID", "fedhisyn", "iid"),
+            _fedhisyn("Fewest uploads, non-IID", "fedhisyn_skewed", "dirichlet_quantity"),
         ],
+        "Means are uploads to 80% accuracy. On non-IID clients, TFedAvg (FedHiSyn without rings) "
+        "needs {fedhisyn_skewed|dirichlet_quantity, 10 of 100, TFedAvg|uploads|.0f} and FedAvg "
+        "{fedhisyn_skewed|dirichlet_quantity, 10 of 100, FedAvg|uploads|.0f}.",
     ),
     Paper(
-        "FedDA: the global momentum in the clients' steps",
+        "FedDA†",
         "Jin et al., ICML 2022, arXiv 2207.07223",
+        "Global momentum in local steps speeds convergence",
+        "Ahead, within noise",
         [
             Claim(
-                f"{base} gives more with it than otherwise",
+                f"Better with {base}",
                 "fedda",
                 ahead(*(f"{base}, {name}" for name in ("FedDA", *others)), of="test_accuracy"),
-                why,
             )
-            for base, others, why in (
-                ("SGD with momentum", ("FedAvg, momentum", "Mime", "MimeLite"), WHOLE),
-                ("Adam", ("FedAdam",), WHOLE),
-                ("Adagrad", ("FedAdagrad",), ""),
+            for base, others in (
+                ("SGD with momentum", ("FedAvg, momentum", "Mime", "MimeLite")),
+                ("Adam", ("FedAdam",)),
+                ("Adagrad", ("FedAdagrad",)),
             )
         ],
+        "Means are accuracies after 40 rounds, against server-side momentum, Mime, FedAdam and "
+        "FedAdagrad. Without its final full-batch rounds, FedDA reaches: "
+        + listed("fedda", "test_accuracy", BASES, "{}, FedDA without full batches")
+        + ".",
     ),
     Paper(
-        "EDL-Dist: distillation from teachers that come and go",
+        "EDL-Dist",
         "arXiv 2207.06667",
+        "Elastic teachers give fault tolerance and up to 3.125 times the throughput",
+        "Survives teacher failures; throughput not tested",
         [
+            Claim("throughput against online distillation", why="too few cores"),
             Claim(
-                "Its throughput is up to three times that of a teacher beside the student",
-                why="student and teacher would share two cores",
-            ),
-            Claim(
-                "The student learns the same when teachers are killed, hang and are added",
+                "Losses are bitwise unchanged when teachers die, hang or join",
                 "elastic",
                 always("student", of="the same losses, to the bit"),
             ),
         ],
+        "Run `jaxdist train --config digits_mgrawa --workdir runs/digits_mgrawa` first.",
     ),
 ]

@@ -10,29 +10,37 @@ RIVALS = {
 }
 MEASURES = ("trace", "frobenius_norm", "largest_eigenvalue", "epsilon_sharpness", "pac_bayes")
 
-GAP = {"scale": 1, "unit": " (log10)", "less": True}
+GAP = {"scale": 1, "unit": "", "less": True}
 NATS = {"scale": 1, "unit": " nats"}
 PEAK = ("width 32", "width 8", "width 128")
 ILL = "breast cancer, one scale"
+PROBLEMS = {"digits": "digits", "breast cancer": "breast cancer", ILL: "ill-conditioned"}
 SCHEDULES = [f"200 epochs, {name}" for name in ("given drops", "cosine", "plateau")]
 FILTERS = ("gamma 0.09", "two whole batches", "elementwise 0.5")
 DIRECTION = Claim(
-    "what is left to differ is a random direction against the worst: with a wider filter, with "
-    "ASAM's compute or with its scale it stays behind",
+    "ASAM also beats LPF-SGD with a wider filter, equal compute or elementwise scaling; "
+    "the cause remains unknown",
     "filters",
     ahead(*(f"40 % wrong, {name}" for name in ("ASAM", *FILTERS)), of="accuracy"),
 )
 BETWEEN = Claim(
-    "d is a whole number, and the error falls faster than N^(-1/2), which the best one, 2, gives",
+    "The error's decay exponent exceeds the 1/2 of the best integer dimension",
     "sample_complexity_digits",
     above("exponent", 0.5, of="measured"),
 )
 PIXELS = Claim(
-    "SMART's noise is on the pixels, which suits images, and its penalty on the answer: it needs "
-    "no adversary to be ahead of our reconstruction",
+    "Input noise suits images: SMART with random perturbations also beats LNSR",
     "language_model",
     ahead("smart_random", "lnsr", of="test"),
 )
+CONDITIONING = {
+    name: Claim(
+        f"Standardised features leave little to gain: without them {name.upper()} wins",
+        "logistic",
+        ahead(name, "sgd", of=ILL, **GAP),
+    )
+    for name in ("spfb", "lspfb")
+}
 
 
 def _stronger(evidence: str, kind: str, noise: int, says: str, reason=None) -> Claim:
@@ -42,11 +50,11 @@ def _stronger(evidence: str, kind: str, noise: int, says: str, reason=None) -> C
     return Claim(says, evidence, judge, reason=reason)
 
 
-def _flat(setting: str, labels: str) -> list[Claim]:
+def _flat(setting: str) -> list[Claim]:
     """What is claimed of LPF-SGD with such labels."""
     return [
         Claim(
-            f"LPF-SGD generalises better than {whom}, with {labels}",
+            f"Beats {whom}",
             "flat",
             ahead(*(f"{setting}, {each}" for each in ("LPF-SGD", *others)), of="accuracy"),
             reason=DIRECTION if "ASAM" in others and "wrong" in setting else None,
@@ -57,116 +65,141 @@ def _flat(setting: str, labels: str) -> list[Claim]:
 
 def _symmetric(kind: str) -> Claim:
     return Claim(
-        f"With the {kind.replace('_', ' ')} the gap falls with the coefficient, to 0",
+        f"{kind.replace('_', ' ').capitalize()}: gap shrinks",
         "symmetry",
-        ahead(
-            f"{kind}, 100",
-            f"{kind}, 10",
-            of="log10 of the gap",
-            scale=1,
-            unit=" (log10)",
-            less=True,
-        ),
+        ahead(f"{kind}, 100", f"{kind}, 10", of="log10 of the gap", **GAP),
     )
+
+
+def _lnsr(evidence: str) -> list[Claim]:
+    """LNSR against each baseline, on the test images and on the same images shifted."""
+    return [
+        Claim(
+            f"Beats {whom}{where}",
+            evidence,
+            ahead("lnsr", *others, of=of),
+            reason=PIXELS if whom == "SMART" and evidence == "language_model" else None,
+        )
+        for where, of in (("", "test"), (", shifted", "moved"))
+        for whom, others in (
+            ("plain fine-tuning and L2-SP", ("plain", "l2_sp")),
+            ("Mixout", ("mixout",)),
+            ("SMART", ("smart",)),
+        )
+    ]
 
 
 PAPERS = [
     Paper(
-        "LPF-SGD, and measures of sharpness",
+        "LPF-SGD",
         "Bisla, Wang and Choromanska, AISTATS 2022",
+        "The low-pass filter (LPF) measure predicts generalisation best; optimising it "
+        "generalises better",
+        "Level with SGD on clean labels ({flat|right labels, LPF-SGD|accuracy|.1%}); with label "
+        "noise, beats SGD but not ASAM",
         [
             Claim(
-                "Of all measures that by a low-pass filter goes best with generalisation",
+                "LPF tracks generalisation best",
                 "generalization",
                 ahead("lpf", *MEASURES, of="psi", scale=1, unit=""),
-                "none does on so few digits; on Fashion-MNIST it is among the best: see RESULTS.md",
             ),
             *(
                 Claim(
-                    f"Of all measures it goes best with noise in the {where}",
+                    f"LPF tracks {where} noise best",
                     "noise",
                     ahead("lpf", *MEASURES, of=of, scale=1, unit=""),
                 )
-                for where, of in (("labels", "wrong"), ("data", "noise"))
+                for where, of in (("label", "wrong"), ("input", "noise"))
             ),
             Claim(
-                "The test error has a second peak where networks begin to learn all labels",
-                "noise",
-                ahead(*PEAK, of="test error"),
-            ),
-            Claim(
-                "The measure follows that double descent",
+                "LPF tracks double descent",
                 "noise",
                 ahead(*PEAK, of="lpf", **NATS),
                 reason=Claim(
-                    "it contains the training loss, which is large in narrow networks: what the "
-                    "filter adds to that has the peak",
+                    "LPF includes the training loss: without it, LPF peaks at width 32",
                     "noise",
                     ahead(*PEAK, of="rise", **NATS),
                 ),
             ),
-            *_flat("right labels", "right labels"),
-            *_flat("40 % wrong", "wrong labels"),
-            Claim("It converges to a better point than SGD", why=PROOF),
+            *_flat("right labels"),
+            Claim("a better optimum than SGD's", why=PROOF),
         ],
+        "The first three rows are Kendall rank correlations; the first pairs five hyperparameters "
+        "instead of seeds. SAM ({flat|right labels, SAM|accuracy|.2%}) does not clearly beat SGD "
+        "either, so this task has no positive control.",
+        [
+            *_flat("40 % wrong"),
+            Claim(
+                "Test error peaks at width 32 (double descent)",
+                "noise",
+                ahead(*PEAK, of="test error"),
+            ),
+        ],
+        "The first three rows use 40% label noise.",
     ),
     Paper(
-        "AutoDrop: the rate falls when the direction of the descent has settled",
+        "AutoDrop",
         "Teng, Wang and Choromanska 2021, arXiv 2111.15317",
+        "Automatic learning-rate drops train faster and generalise better, without tuning",
+        "Indistinguishable from a constant learning rate "
+        "({drops|200 epochs, AutoDrop|accuracy|.1%})",
         [
             *(
                 Claim(says, "drops", ahead("200 epochs, AutoDrop", *SCHEDULES, of=of))
                 for says, of in (
-                    ("It trains faster than given drops, a cosine or plateaus", "over the run"),
-                    ("It generalises better", "accuracy"),
+                    ("Trains faster", "over the run"),
+                    ("Generalises better", "accuracy"),
                 )
             ),
             Claim(
-                "It needs no tuning of its own: as released it is within half a point of them",
+                "Defaults come within 0.5 points",
                 "drops",
                 ahead("200 epochs, AutoDrop, as released", *SCHEDULES, of="accuracy", margin=-0.5),
-                "so is a constant rate, on this task",
             ),
             Claim(
-                "At a constant rate the angle between two epochs' moves rises",
+                "Angular velocity rises",
                 "angles",
-                ahead("epochs 26 to 30", "epochs 3 to 7", of="degrees", scale=1, unit=" degrees"),
+                ahead("epochs 26 to 30", "epochs 3 to 7", of="degrees", scale=1, unit="°"),
             ),
             Claim(
-                "It rises fast at first, then settles",
+                "Its rise slows",
                 "angles",
-                ahead("epochs 3 to 7", "epochs 26 to 30", of="gained", scale=1, unit=" degrees"),
+                ahead("epochs 3 to 7", "epochs 26 to 30", of="gained", scale=1, unit="°"),
             ),
             Claim(
-                "After a drop it begins again from below",
+                "It resets after a drop",
                 "angles",
-                ahead("epochs 26 to 30", "epochs 31 to 35", of="degrees", scale=1, unit=" degrees"),
+                ahead("epochs 26 to 30", "epochs 31 to 35", of="degrees", scale=1, unit="°"),
             ),
-            Claim("It converges", why=PROOF),
+            Claim("convergence", why=PROOF),
         ],
+        "The baselines are step decay, cosine decay and reduce-on-plateau. None beats a constant "
+        "learning rate ({drops|200 epochs, constant|accuracy|.2%}), whose accuracy AutoDrop equals "
+        "exactly in 19 of 20 seeds, so the first three rows say nothing in its favour.",
     ),
     Paper(
-        "SPFB: steps by a bound of the partition function",
+        "SPFB†",
         "Wang and Choromanska 2020, arXiv 2011.01474",
+        "Beats SGD on logistic regression",
+        "Only on a problem chosen to be ill-conditioned",
         [
             Claim(
-                f"{name.upper()} is better than SGD on logistic regression: {problem}",
+                f"{name.upper()} beats SGD, {label}",
                 "logistic",
                 ahead(name, "sgd", of=problem, **GAP),
-                reason=Claim(
-                    "standardised features leave a curvature little to gain: without, it is ahead",
-                    "logistic",
-                    ahead(name, "sgd", of=ILL, **GAP),
-                ),
+                reason=CONDITIONING[name],
             )
             for name in ("spfb", "lspfb")
-            for problem in ("digits", "breast cancer", ILL)
+            for problem, label in PROBLEMS.items()
         ]
-        + [Claim("It converges sub-linearly", why=PROOF)],
+        + [Claim("sublinear convergence", why=PROOF)],
+        "Means are log10 of the excess training loss; LSPFB is the low-rank variant.",
     ),
     Paper(
-        "Penalties on the outputs against wrong labels",
+        "Output regularisation†",
         "Shoham, Avidor and Israel 2021, arXiv 2104.12477",
+        "Larger coefficients make losses symmetric and robust to label noise",
+        "Symmetry increases; with tuned learning rates, large coefficients hurt at 60% noise",
         [
             *map(_symmetric, ("label_smoothing", "confidence_penalty", "squared_logits")),
             *(
@@ -174,26 +207,29 @@ PAPERS = [
                     "losses",
                     kind,
                     noise,
-                    f"The larger the coefficient, the less wrong labels harm: {kind}, {noise} %",
+                    f"{kind.capitalize()}, {noise}% noise",
                     _stronger(
                         "memorising",
                         kind,
                         noise,
-                        "a tuned rate is so low that no wrong label is learned: in a long "
-                        "training at one rate it is so",
+                        f"{kind.capitalize()}: large coefficients win in runs that memorise noise",
                     ),
                 )
                 for kind in COEFFICIENTS
                 for noise in (20, 40, 60)
             ),
         ],
+        "The first three rows give log10 of the symmetry gap at coefficients 100 and 10. The "
+        "others test whether the largest coefficient beats the smallest and plain cross-entropy.",
     ),
     Paper(
-        "The test error that a training set of any size gives",
+        "Sample complexity",
         "Bisla, Saridena and Choromanska 2021",
+        "A two-parameter estimate matches test error across training-set sizes",
+        "Fits Fashion-MNIST, not digits",
         [
             Claim(
-                f"The estimate fits the measured errors, to a tenth of them: {data}",
+                f"Fits within 10%, {data}",
                 evidence,
                 above("fit", 0.9, of="agreement"),
                 reason=BETWEEN if data == "digits" else None,
@@ -203,44 +239,29 @@ PAPERS = [
                 ("digits", "sample_complexity_digits"),
             )
         ],
+        "Means are one minus the relative error. The method fits its parameters to these same "
+        "test errors.",
     ),
     Paper(
-        "LNSR: hidden layers that noise changes little",
+        "LNSR†",
         "arXiv 2206.05658",
-        [
-            *(
-                Claim(
-                    f"{says} than {whom}: {model}",
-                    evidence,
-                    ahead("lnsr", *others, of=of),
-                    reason=PIXELS if whom == "SMART" else None,
-                )
-                for model, evidence in (
-                    ("a language model", "language_model"),
-                    ("a CNN", "fine_tuning"),
-                )
-                for says, of in (
-                    ("It is better", "test"),
-                    ("On moved images it is better", "moved"),
-                )
-                for whom, others in (
-                    ("plain fine-tuning and L2-SP", ("plain", "l2_sp")),
-                    ("Mixout", ("mixout",)),
-                    ("SMART", ("smart",)),
-                )
-            ),
-            Claim(
-                "It helps with questions and answers", why="the language model here reads digits"
-            ),
-        ],
+        "Fine-tunes language models better than L2-SP, Mixout and SMART",
+        "Beats plain fine-tuning and L2-SP; loses to SMART",
+        [*_lnsr("language_model"), Claim("question answering", why="no text task")],
+        "A small Transformer reads digits as pixel sequences, with three labels per class. Images "
+        "shifted by one pixel stand in for out-of-domain data.",
+        _lnsr("fine_tuning"),
+        "These rows fine-tune a CNN.",
     ),
     Paper(
-        "iSQRT-COV: pooling by the root of a covariance",
+        "iSQRT-COV",
         "Li, Xie, Wang and Gao 2018",
+        "Covariance pooling converges in fewer epochs",
+        "Faster on digits, not on textures",
         [
             *(
                 Claim(
-                    f"Networks with it learn in fewer steps than with means: {what}",
+                    f"Beats mean pooling after 150 steps, {label}",
                     "covariance",
                     ahead(
                         f"{what}, covariance",
@@ -249,12 +270,9 @@ PAPERS = [
                         of="150 steps",
                     ),
                 )
-                for what in ("images", "textures")
+                for what, label in (("images", "digits"), ("textures", "textures"))
             ),
-            Claim(
-                "It is faster than by eigenvalues",
-                why="that is claimed of GPUs, where eigenvalues are slow",
-            ),
+            Claim("speed against eigendecomposition", why="needs a GPU"),
         ],
     ),
 ]

@@ -15,45 +15,46 @@ def _poal(says: str, pool: str, reason: Claim | None = None) -> Claim:
 
 PAPERS = [
     Paper(
-        "Noise stability: what changes when parameters do",
+        "Noise stability",
         "Li et al., AAAI 2024, arXiv 2205.13340",
+        "Beats active-learning baselines on images, text and tables",
+        "Level with the best baseline",
         [
-            Claim(
-                f"It needs fewer labels than other strategies: {what}",
-                name,
-                ahead("noise_stability", *OTHERS, of="area"),
-            )
+            Claim(f"Best on {what}", name, ahead("noise_stability", *OTHERS, of="area"))
             for name, what in {
-                "active": "images",
-                "titanic": "a table",
-                "docstrings": "texts",
+                "active": "digits",
+                "titanic": "Titanic",
+                "docstrings": "text",
             }.items()
         ],
+        "Accuracy is averaged over budgets of 20 to 200 labels. Random sampling gives "
+        "{active|random|area|.1%}, {titanic|random|area|.1%} and {docstrings|random|area|.1%}.",
     ),
     Paper(
-        "POAL: uncertain examples that are no strangers",
+        "POAL",
         "arXiv 2207.01190",
+        "Pareto selection helps when the pool has out-of-distribution (OOD) examples",
+        "Helps with two target classes; worse than random with five",
         [
             *(
                 Claim(
-                    f"Strategies that go by uncertainty ask for strangers: {what}",
+                    f"Entropy picks more OOD, {what}",
                     "poal",
                     ahead(f"{pool}: entropy", f"{pool}: random", **STRANGERS),
                 )
                 for pool, what in (
-                    ("gaussian_classes", "two drawn classes to learn"),
+                    ("gaussian_classes", "synthetic"),
                     ("digits_3_8", "two digits"),
                     ("digits_0_to_4", "five digits"),
                 )
             ),
-            _poal("It is better than these, with two drawn classes to learn", "gaussian_classes"),
-            _poal("It is better than these, with two digits to learn", "digits_3_8"),
+            _poal("POAL is best, synthetic", "gaussian_classes"),
+            _poal("POAL is best, two digits", "digits_3_8"),
             _poal(
-                "It is better than these, with five digits to learn",
+                "POAL is best, five digits",
                 "digits_0_to_4",
                 Claim(
-                    "both of its aims mislead here: what is uncertain is a stranger, and what is "
-                    "near to a class teaches nothing",
+                    "Both of POAL's objectives mislead: random sampling beats each alone",
                     "poal",
                     ahead(
                         *(
@@ -65,31 +66,35 @@ PAPERS = [
                 ),
             ),
         ],
+        "The first three rows count OOD queries, against random sampling. Multiplying the two "
+        "scores does about as well as POAL ({poal|gaussian_classes: product|area|.1%}, "
+        "{poal|digits_3_8: product|area|.1%}, {poal|digits_0_to_4: product|area|.1%}).",
     ),
     Paper(
-        "Which queries to grade",
+        "Active learning to rank†",
         "arXiv 2205.10137",
+        "Ranking entropy plus prediction variance gives a better ranker",
+        "Worse than random queries",
         [
             Claim(
-                "Ranking entropy asks for rare queries",
+                "Entropy favours rare queries",
                 "rank",
                 ahead(ENTROPY, "random", less=True, **POPULARITY),
             ),
             Claim(
-                "Prediction variance asks for frequent ones",
-                "rank",
-                ahead(VARIANCE, "random", **POPULARITY),
+                "Variance favours frequent queries", "rank", ahead(VARIANCE, "random", **POPULARITY)
             ),
             Claim(
-                "Both together give a better ranker for the same labels",
+                "Together they raise DCG@4",
                 "rank",
                 ahead("ranking", "random", of="area", scale=1, unit=""),
                 reason=Claim(
-                    "the variance harms, alone even more",
+                    "Prediction variance hurts: the combination beats variance alone",
                     "rank",
                     ahead("ranking", VARIANCE, of="area", scale=1, unit=""),
                 ),
             ),
         ],
+        "The baseline is random sampling.",
     ),
 ]
