@@ -15,72 +15,81 @@ theme:
       scheme: slate
 
 nav:
-  - Start: index.md
-  - Which rule?: which_rule.md
-  - Rules: rules.md
-  - Your own chain: own_chain.md
-  - Your own task: own_task.md
-  - The command line: command_line.md
-  - Start, load, export: start_and_end.md
-  - Graphs: graphs.md
-  - Compression: compression.md
-  - Distillation: distillation.md
-  - Time: time.md
-  - Flatness: flatness.md
-  - Adversarial training: adversarial.md
-  - Explanations: explain.md
-  - Clips: clips.md
-  - Federated learning: federated.md
-  - Data of clients: clients.md
-  - Active learning: active.md
-  - Continual learning: continual.md
-  - Clusters and faults: clusters.md
-  - Accelerators: accelerators.md
-  - Long models: long_models.md
-  - Security: security.md
-  - Design: design.md
-  - Measured:
-      - Benchmarks: benchmarks.md
-      - Claims: experiments/CLAIMS.md
-      - Results: experiments/RESULTS.md
-      - What did not work: experiments/LOG.md
-  - Changelog: changelog.md
-  - Contributing: CONTRIBUTING.md
+  - Getting started:
+      - index.md
+      - Installation: installation.md
+      - Choosing a rule: which_rule.md
+  - Guides:
+      - Your own data: own_data.md
+      - Your own training loop: own_chain.md
+      - Your own task: own_task.md
+      - Pretrained models and export: start_and_end.md
+      - Decentralised training: graphs.md
+      - Compression: compression.md
+      - Overlap and stragglers: time.md
+      - Clusters and faults: clusters.md
+      - Accelerators: accelerators.md
+      - Large models: long_models.md
+      - Flat minima: flatness.md
+      - Federated learning: federated.md
+      - Non-IID partitions: clients.md
+      - Continual learning: continual.md
+      - Active learning: active.md
+      - Distillation: distillation.md
+      - Adversarial training: adversarial.md
+      - Saliency and calibration: explain.md
+      - Video clips: clips.md
   - Reference:
-      - reference/index.md
-      - workers: reference/workers.md
-      - rules: reference/rules.md
-      - topology: reference/topology.md
-      - exchange: reference/exchange.md
-      - compression: reference/compression.md
-      - robust: reference/robust.md
-      - attacks: reference/attacks.md
-      - stacked: reference/stacked.md
-      - collectives: reference/collectives.md
-      - traffic: reference/traffic.md
-      - overlapping: reference/overlapping.md
-      - clock: reference/clock.md
-      - optimizers: reference/optimizers.md
-      - pruning: reference/pruning.md
-      - flatness: reference/flatness.md
-      - explain: reference/explain.md
-      - uncertainty: reference/uncertainty.md
-      - sharpness: reference/sharpness.md
-      - losses: reference/losses.md
-      - models: reference/models.md
-      - data: reference/data.md
-      - tasks: reference/tasks.md
-      - adversarial: reference/adversarial.md
-      - distillation: reference/distillation.md
-      - training: reference/training.md
-      - federated: reference/federated.md
-      - active: reference/active.md
-      - continual: reference/continual.md
-      - config: reference/config.md
-      - preflight: reference/preflight.md
-      - launch: reference/launch.md
-      - analysis: reference/analysis.md
-      - support: reference/support.md
+      - Rules: rules.md
+      - Command line: command_line.md
+      - Stored formats: stored_formats.md
+      - Security: security.md
+      - Python API:
+          - reference/index.md
+          - workers: reference/workers.md
+          - rules: reference/rules.md
+          - topology: reference/topology.md
+          - exchange: reference/exchange.md
+          - compression: reference/compression.md
+          - robust: reference/robust.md
+          - attacks: reference/attacks.md
+          - stacked: reference/stacked.md
+          - collectives: reference/collectives.md
+          - traffic: reference/traffic.md
+          - overlapping: reference/overlapping.md
+          - clock: reference/clock.md
+          - optimizers: reference/optimizers.md
+          - pruning: reference/pruning.md
+          - flatness: reference/flatness.md
+          - explain: reference/explain.md
+          - uncertainty: reference/uncertainty.md
+          - sharpness: reference/sharpness.md
+          - losses: reference/losses.md
+          - models: reference/models.md
+          - data: reference/data.md
+          - tasks: reference/tasks.md
+          - adversarial: reference/adversarial.md
+          - distillation: reference/distillation.md
+          - training: reference/training.md
+          - federated: reference/federated.md
+          - active: reference/active.md
+          - continual: reference/continual.md
+          - recipes: reference/recipes.md
+          - config: reference/config.md
+          - preflight: reference/preflight.md
+          - launch: reference/launch.md
+          - analysis: reference/analysis.md
+          - support: reference/support.md
+  - Results:
+      - Measurements: experiments/RESULTS.md
+      - The papers' claims: experiments/CLAIMS.md
+      - Running benchmarks: benchmarks.md
+  - Troubleshooting: troubleshooting.md
+  - Development:
+      - Upgrading: upgrading.md
+      - Changelog: changelog.md
+      - Design: design.md
+      - Contributing: CONTRIBUTING.md
 
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}

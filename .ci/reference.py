@@ -17,7 +17,6 @@ ELSEWHERE = [
     "LICENSE",
     "experiments/CLAIMS.md",
     "experiments/RESULTS.md",
-    "experiments/LOG.md",
     *(str(path.relative_to(ROOT)) for path in sorted(ROOT.glob("experiments/figures/*.png"))),
     *(str(path.relative_to(ROOT)) for path in sorted(ROOT.glob("colab/*.ipynb"))),
 ]
@@ -28,6 +27,9 @@ SUPPORT = (
     "within",
 )
 """Modules that share a page: what the others are made with."""
+
+COMMANDS = ("cli", "reporting")
+"""Packages whose interface is the command line, which has its own page."""
 
 FURTHER = {
     "config": ("config.optimizers",),
@@ -42,7 +44,8 @@ def rooms() -> list[str]:
     """The public modules and packages of the library."""
     import jaxdist
 
-    return [m.name for m in pkgutil.iter_modules(jaxdist.__path__) if not m.name.startswith("_")]
+    names = [module.name for module in pkgutil.iter_modules(jaxdist.__path__)]
+    return [name for name in names if not name.startswith("_") and name not in COMMANDS]
 
 
 def public(module: ModuleType) -> list[str]:
@@ -88,7 +91,7 @@ def pages() -> dict[str, str]:
     first = lambda room: inspect.getdoc(importlib.import_module(f"jaxdist.{room}")).split("\n\n")[0]
     rows = [f"| [{room}]({room}.md) | {' '.join(first(room).split())} |" for room in alone]
     rows.append(f"| [support](support.md) | {', '.join(f'`{name}`' for name in SUPPORT)} |")
-    head = "# Reference\n\nEvery public name of `jaxdist`, by module.\n\n| | |\n|---|---|\n"
+    head = "# Python API\n\n| Module | Contents |\n|---|---|\n"
     made["index"] = head + "\n".join(rows) + "\n"
     return {f"reference/{name}.md": text for name, text in made.items()}
 

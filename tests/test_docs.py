@@ -2,6 +2,7 @@
 
 import argparse
 import ast
+import doctest
 import importlib
 import importlib.util
 import inspect
@@ -173,11 +174,21 @@ def test_the_readme_is_short_and_begins_with_its_two_commands():
     text = text_of("README.md")
     assert len(text.split()) <= 900
     install, check = (body for _, _, body in FENCED.findall(text)[:2])
-    assert "-m experiments.train --config digits_mgrawa" in install
-    first = next(line for line in text.splitlines() if re.match("python3 .*-m pytest", line))
-    assert check == first + "\n"
-    assert "mkdocs build --strict" in check
+    assert "jaxdist train --config digits_mgrawa" in install
+    assert check.strip() in text_of(".ci/run")
     assert len(re.findall(r"!\[", text)) == 1
+    assert [path.name for path in PAGES if f"docs/{path.name}" not in text] == ["changelog.md"]
+
+
+def test_the_first_example_fails_without_its_rule():
+    example = FENCED.findall(text_of("README.md"))[2][2]
+    assert example in text_of("docs/index.md")
+    alone, found = re.subn(r", jaxdist\.rules\.diloco\(.*?\)", "", example)
+    assert found == 1
+    said = []
+    test = doctest.DocTestParser().get_doctest(alone, {}, "README.md", "README.md", 0)
+    assert doctest.DocTestRunner(verbose=False).run(test, out=said.append).failed == 1
+    assert "[1. 0. 0. 0. 0. 0. 0. 0.]" in said[0]
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: path.stem)
@@ -222,7 +233,7 @@ def test_every_block_of_python_is_run():
 OWN_TASK = text_of("docs/own_task.md").partition("```python\n")[2].partition("```")[0]
 
 
-CONFIGURED = {f"experiments.{name}" for name in ("train", "sweep", "preflight", "clients")}
+CONFIGURED = {f"jaxdist.cli.{name}" for name in ("train", "sweep", "preflight", "clients")}
 
 
 class Read(Exception):  # noqa: N818, no error: the command line was read
@@ -230,16 +241,18 @@ class Read(Exception):  # noqa: N818, no error: the command line was read
 
 
 def commands():
-    """Every `python -m experiments...` of the documents, by what follows -m."""
+    """Every command of the documents, as its module and arguments."""
     found = {}
     for path in DOCUMENTS:
         text = path.read_text()
         blocks = "\n".join(body for _, _, body in FENCED.findall(text)).replace("\\\n", " ")
-        spans = re.findall(r"`(python -m [^`]+)`", FENCED.sub("", text).replace("\n", " "))
+        spans = re.findall(r"`((?:python -m|jaxdist) [^`]+)`", FENCED.sub("", text).replace("\n", " "))
         for line in [*blocks.splitlines(), *spans]:
             for part in re.split(r"&&| -- ", line):
-                if (command := re.search(r"python3? -m (experiments.*)$", part)) is not None:
-                    found.setdefault(" ".join(command[1].split()), path.name)
+                part = re.sub(r"(^|[ /])jaxdist (?=[a-z]+ -|export \S)", r"\1jaxdist.cli.", part)
+                if command := re.search(r"(?:python3? -m (?=experiments)|(?=jaxdist\.cli\.))(.*)$", part):
+                    words = re.split(r" [#>|] ", command[1])[0].split()
+                    found.setdefault(" ".join(words), path.name)
     return found
 
 
@@ -264,7 +277,7 @@ def test_labels_are_of_configurations_that_a_sweep_of_the_page_trains():
 
 def test_nothing_is_installed_by_a_name_that_no_registry_has():
     sources = [path for room in ("jaxdist", "experiments") for path in (ROOT / room).rglob("*.py")]
-    asked = re.compile(r"""pip install (-\S+ )*['"]?jaxdist\b""")
+    asked = re.compile(r"""pip install (-\S+ )*['"]?jaxdist\b(?!(\[\S+\])? @ )""")
     assert [path for path in [*DOCUMENTS, *sources] if asked.search(path.read_text())] == []
 
 
@@ -280,7 +293,7 @@ def test_every_flag_of_a_command_exists(command, monkeypatch, tmp_path):
         assert rest == [], f"unknown: {rest}"
         raise Read
 
-    package = module in ("experiments.launch", "experiments.bench")
+    package = hasattr(importlib.import_module(module), "__path__")
     main = importlib.import_module(module + ".__main__" * package)
     monkeypatch.setattr(sys, "argv", [module, *given])
     monkeypatch.chdir(tmp_path)
