@@ -6,6 +6,7 @@ that tests start; and what one process has compiled no other needs to (`startup/
 """
 
 import gc
+import importlib.metadata
 import os
 import runpy
 import shutil
@@ -13,17 +14,21 @@ import sys
 import tempfile
 from pathlib import Path
 
-os.environ.setdefault(
-    "XLA_FLAGS",
-    "--xla_backend_optimization_level=0 --xla_llvm_disable_expensive_passes=true "
-    "--xla_cpu_parallel_codegen_split_count=1 --xla_cpu_use_fusion_emitters=false",
-)
+JAX = os.environ["TESTS_JAX"] = ".".join(importlib.metadata.version("jax").split(".")[:2])
+FLAGS = [
+    "--xla_backend_optimization_level=0",
+    "--xla_llvm_disable_expensive_passes=true",
+    "--xla_cpu_parallel_codegen_split_count=1",
+]
+if JAX == "0.10":  # XLA has since removed this flag, and aborts on flags that it does not know
+    FLAGS.append("--xla_cpu_use_fusion_emitters=false")
+os.environ.setdefault("XLA_FLAGS", " ".join(FLAGS))
 STARTUP = Path(__file__).parent / "startup"
-FIRST = "TESTS_COMPILED" not in os.environ  # not a process that pytest-xdist has started
+FIRST = "TESTS_COMPILED" not in os.environ  # neither pytest-xdist nor .ci/run has made a cache
 if FIRST:
     os.environ["TESTS_COMPILED"] = tempfile.mkdtemp(prefix="compiled-")
-    paths = [str(STARTUP), os.environ.get("PYTHONPATH")]
-    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+if str(STARTUP) not in (paths := os.environ.get("PYTHONPATH", "")).split(os.pathsep):
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(STARTUP), paths]))
 if not hasattr(sys.modules.get("sitecustomize"), "CHANGES"):
     assert "jax" not in sys.modules
     runpy.run_path(str(STARTUP / "sitecustomize.py"))
@@ -38,6 +43,14 @@ jax.config.update("jax_num_cpu_devices", 8)
 jax.config.update("jax_numpy_rank_promotion", "raise")
 
 
+def pytest_sessionstart():
+    """Starts all eight devices before a test asks for fewer.
+
+    pytest captures no output here, so if XLA aborts on a flag, its message reaches the terminal.
+    """
+    jax.devices()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
     """What is imported for the tests stays, so no search for garbage goes through it."""
@@ -47,6 +60,19 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown():
+    """Collects a test's garbage, and exempts what it leaves in caches from later collections.
+
+    The caches grow to gigabytes, and each full collection through them would take seconds.
+    """
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -65,12 +91,6 @@ def pytest_collection_modifyitems(items):
 def pytest_unconfigure():
     if FIRST:
         shutil.rmtree(os.environ["TESTS_COMPILED"], ignore_errors=True)
-
-
-@pytest.fixture(scope="session", autouse=True)
-def devices():
-    """All eight, before a command of a test asks for fewer."""
-    jax.devices()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -4,15 +4,24 @@ Python runs this at its start, as this folder is in PYTHONPATH. JAX's cache lack
 an entry is written at once, for processes that read it meanwhile or are killed, and that processes
 other than the first of several write entries. The processes of an index share a folder.
 
+Both need patches of JAX's private modules, which only save time. The patches apply to the releases
+in `PATCHED`. With any other release the tests run without a cache: more slowly, but they run.
+
 And runs draw their plots only where TESTS_DRAW is set, as that takes longer than a small run.
 """
 
 import contextlib
+import functools
+import gc
 import importlib.abc
 import importlib.machinery
 import os
 import sys
+import threading
 import types
+
+PATCHED = ("0.10", "0.12")
+"""The releases of JAX with which the patches have been tested."""
 
 
 def _at_once(lru_cache):
@@ -31,7 +40,7 @@ def _at_once(lru_cache):
 def _from_all(compiler):
     """Every process writes."""
 
-    def write(key, seconds, module, backend, executable, host_callbacks):
+    def write(key, seconds, module, backend, executable, host_callbacks=()):  # 0.12 passes none
         if not host_callbacks:
             compiler.compilation_cache.put_executable_and_time(
                 key, module, executable, backend, int(seconds)
@@ -46,17 +55,25 @@ def _as_it_is(compilation_cache):
     compilation_cache.decompress_executable = lambda executable: executable
 
 
+def _one_context(mlir):
+    """A thread keeps its MLIR context. Making one is a fifth of the cost of a small program."""
+    make = mlir.make_ir_context
+    of_thread = functools.cache(lambda thread: make())
+    mlir.make_ir_context = lambda: of_thread(threading.get_ident())
+
+
 def _drawn_if_asked(loop):
     plots = loop.plots
     draw = lambda *args: plots.draw(*args) if "TESTS_DRAW" in os.environ else []
     loop.plots = types.SimpleNamespace(draw=draw)
 
 
-CHANGES = {
+CHANGES = {"jaxdist.training.loop": _drawn_if_asked}
+OF_JAX = {
     "jax._src.lru_cache": _at_once,
     "jax._src.compiler": _from_all,
     "jax._src.compilation_cache": _as_it_is,
-    "jaxdist.training.loop": _drawn_if_asked,
+    "jax._src.interpreters.mlir": _one_context,
 }
 
 
@@ -78,8 +95,11 @@ class _Changing(importlib.abc.MetaPathFinder):
 
 
 if folder := os.environ.get("TESTS_COMPILED"):
-    os.environ["JAX_COMPILATION_CACHE_DIR"] = os.path.join(
-        folder, os.environ.get("JAX_PROCESS_ID", "alone")
-    )
-    os.environ["JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS"] = "0"
+    gc.set_threshold(100_000)  # importing and tracing make many objects, and little garbage
+    if os.environ.get("TESTS_JAX") in PATCHED:
+        CHANGES |= OF_JAX
+        os.environ["JAX_COMPILATION_CACHE_DIR"] = os.path.join(
+            folder, os.environ.get("JAX_PROCESS_ID", "alone")
+        )
+        os.environ["JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS"] = "0"
     sys.meta_path.insert(0, _Changing())
