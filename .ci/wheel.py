@@ -1,6 +1,9 @@
-"""Rules in a chain of one's own with the wheel alone: neither Flax nor what the trainer needs."""
+"""The wheel without extras: every rule runs, and the command says what training needs."""
 
+import importlib.metadata
 import importlib.util
+import subprocess
+import sys
 from pathlib import Path
 
 import jax
@@ -36,5 +39,23 @@ try:
     needs: object = jaxdist.load
 except ModuleNotFoundError as error:
     needs = error
-assert ".[train]" in str(needs), needs
+assert "jaxdist[train]" in str(needs), needs
+
+
+def command(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs the installed `jaxdist` in the current folder."""
+    program = Path(sys.executable).with_name("jaxdist")
+    return subprocess.run([program, *arguments], capture_output=True, text=True, timeout=120)
+
+
+done = command()
+assert done.returncode == 0, done
+assert {"train", "sweep", "export"} <= {*done.stdout.split()}, done
+done = command("--version")
+assert done.returncode == 0, done
+assert done.stdout == f"jaxdist {importlib.metadata.version('jaxdist')}\n", done
+done = command("train", "--config", "digits_mgrawa", "--workdir", "r")
+assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1), done
+assert "pip install 'jaxdist[train] @ file://" in done.stderr, done
+assert not Path("r").exists()
 print(f"{len(jaxdist.rules.RULES)} rules run with the wheel alone")

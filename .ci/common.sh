@@ -1,0 +1,36 @@
+# Shared by .ci/test and .ci/run: timed headings, a scratch folder and one background job.
+
+# pip compiles no bytecode, so Python must keep what it compiles for the processes that follow.
+unset PYTHONDONTWRITEBYTECODE
+# Tracing and compiling allocate many small blocks. Other C libraries ignore this variable.
+export GLIBC_TUNABLES=${GLIBC_TUNABLES-glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000}
+
+scratch=$(mktemp -d)
+job=""
+clean_up() {
+  [ -z "$job" ] || kill -- "-$job" 2> /dev/null || true
+  rm -rf "$scratch"
+}
+trap clean_up EXIT
+
+step() {
+  printf '\n== %s (at %d:%02d)\n' "$1" $((SECONDS / 60)) $((SECONDS % 60))
+}
+
+# Starts a command in the background, in a process group of its own, and holds back its output.
+beside() {
+  set -m
+  "$@" < /dev/null > "$scratch/output" 2>&1 &
+  job=$!
+  set +m
+}
+
+# Waits for that command, prints its output, and fails if it failed.
+finish() {
+  local status=0
+  wait "$job" || status=$?
+  job=""
+  cat "$scratch/output"
+  [ "$status" = 0 ] || exit "$status"
+  step "passed"
+}
