@@ -95,7 +95,7 @@ def _measure_all(args: argparse.Namespace) -> None:
         print(f"{folder}", flush=True)
         results[folder] = measure(folder, measures, args, tasks)
         report.write_run(folder / FOLDER, results[folder])
-    out = args.out or args.workdir[0] / FOLDER
+    out = args.out or (args.workdir[0] if len(folders) > 1 else next(iter(folders))) / FOLDER
     if len(folders) > 1:
         out.mkdir(parents=True, exist_ok=True)
         report.write_comparison(out, results)
