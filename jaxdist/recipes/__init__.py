@@ -92,7 +92,8 @@ def train(
         The run's summary, as stored in `summary.json`.
 
     Raises:
-        ValueError: for an unknown recipe or override, and as `jaxdist.training.train` does.
+        ValueError: for an unknown recipe or override, for an override that would have no effect,
+            and as `jaxdist.training.train` does.
 
     Example:
         >>> import tempfile
@@ -105,7 +106,8 @@ def train(
     import jax
 
     from jaxdist import config, training
-    from jaxdist.config import own
+    from jaxdist.config import effects, own
+    from jaxdist.config.overrides import grouped
     from jaxdist.training import multihost
     from jaxdist.workers import force_host_devices
 
@@ -117,7 +119,11 @@ def train(
     if not jax.distributed.is_initialized():
         with contextlib.suppress(ValueError):  # JAX has started: workers share its devices
             force_host_devices(chosen.devices)
-    return training.train(config.build(chosen), workdir, progress=progress)
+    run = config.build(chosen)
+    whole, options = grouped(overrides)
+    given = [*whole, *(f"{name}.{option}" for name in options for option in options[name])]
+    effects.check(chosen, run, {name: name for name in given})
+    return training.train(run, workdir, progress=progress)
 
 
 def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":

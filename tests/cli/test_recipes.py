@@ -49,6 +49,7 @@ def test_overrides_take_ordinary_python_values():
         ({"rule.perod": 4}, "did you mean 'period'"),
         ({"rule": {"period": 2.5}}, "rule.period=2.5: expected int"),
         ({"rule": {"period": 2}, "rule.period": 4}, "rule.period is given twice"),
+        ({"federated": {"cohort": 2}}, "federated.cohort would change nothing"),
         ({"steps.x": 4}, "steps has no options"),
         ({"optimizer": print}, "jaxdist.config.register"),
         ({"model": component("rule", "mgrawa")}, "'mgrawa' is not a model factory"),
