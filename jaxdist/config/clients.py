@@ -68,7 +68,7 @@ def federated(config: Config, dataset: Dataset, algorithm: Algorithm) -> dict[st
         )
     pace = None
     if config.clock.step_seconds:
-        pace = Pace(config.clock.speeds(of.clients, config.seed))
+        pace = Pace(config.clock.speeds(len(parts), config.seed))
     agenda = algorithm.agenda or Together
     plan = Plan(parts, cohort, config.workers, *work, config.seed, agenda=agenda, pace=pace)
     rounds = config.steps or max(1, round(config.epochs * plan.rounds_per_epoch))

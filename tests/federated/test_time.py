@@ -68,3 +68,12 @@ def test_what_a_client_sends_compressed():
     run = federated_run(federated.compressed(federated.scaffold(), "int8"))
     sent = run.way.reply_bytes(run) - 4 * D
     assert D < sent < 2 * D
+
+
+def test_natural_clients_are_counted_before_they_get_speeds():
+    natural = {"partition": "natural(column='label')", "clock": {"step_seconds": 1.0}}
+    runs = [
+        build(recipes.load("federated_digits", federated={"clients": num, "cohort": 2}, **natural))
+        for num in (0, 10)
+    ]
+    assert runs[0].virtual_seconds.tolist() == runs[1].virtual_seconds.tolist()
