@@ -14,9 +14,14 @@ from jaxdist._compat import configs, names, table, warn
 
 
 class StandIn(ModuleType):
-    """A module whose attributes are read from and written to the module that replaced it."""
+    """A module whose attributes are read from and written to the module that replaced it.
+
+    Deleting an attribute undoes the last assignment through the stand-in, which is how `mock.patch`
+    and pytest's `monkeypatch` restore an attribute that they do not find in `__dict__`.
+    """
 
     _new: ModuleType
+    _overwritten: dict[str, list[Any]]
 
     def __getattr__(self, name: str) -> Any:
         old = names.inside(self.__name__, table.NAMES | table.ADAPTED)
@@ -31,12 +36,16 @@ class StandIn(ModuleType):
         submodule = value is sys.modules.get(f"{self.__name__}.{name}", self)
         if submodule or name.startswith("__"):
             vars(self)[name] = value
-        else:
-            setattr(self._new, name, value)
+            return
+        if hasattr(self._new, name):
+            self._overwritten.setdefault(name, []).append(getattr(self._new, name))
+        setattr(self._new, name, value)
 
     def __delattr__(self, name: str) -> None:
         if name in vars(self):
             del vars(self)[name]
+        elif self._overwritten.get(name):
+            setattr(self._new, name, self._overwritten[name].pop())
         else:
             delattr(self._new, name)
 
@@ -46,7 +55,7 @@ class StandIn(ModuleType):
 
 def stand_in(module: ModuleType, new: str) -> None:
     """Turns a module into a stand-in for the module `new`."""
-    vars(module)["_new"] = importlib.import_module(new)
+    vars(module).update(_new=importlib.import_module(new), _overwritten={})
     module.__class__ = StandIn
 
 
@@ -76,8 +85,8 @@ def advice(error: BaseException) -> str | None:
     """What to import instead, if the error is about `experiments`, which only a checkout has."""
     if not isinstance(error, ModuleNotFoundError) or error.name != "experiments":
         return None
-    line = "".join(frame.line or "" for frame in traceback.extract_tb(error.__traceback__)[-1:])
-    path = re.search(r"\b(experiments[\w.]*)(?: +import +\(?(\w+))?", line)
+    lines = "\n".join(frame.line or "" for frame in traceback.extract_tb(error.__traceback__))
+    path = re.search(r"\b(?:from|import) +(experiments[\w.]*)(?: +import +\(?(\w+))?", lines)
     for old in (f"{path[1]}.{path[2]}", path[1]) if path else ():
         if new := _new_path(old):
             return f"{old} exists only in a checkout of jaxdist; use {new}"

@@ -37,7 +37,7 @@ def moved(module: str, name: str) -> Any:
     old = f"{module}.{name}"
     if old in table.ADAPTED:
         warn.replaced(old, table.ADAPTED[old])
-        return getattr(adapters, name)
+        return adapters.ADAPTERS[name]()
     if old not in table.NAMES:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     warn.replaced(old, table.NAMES[old])

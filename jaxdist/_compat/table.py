@@ -139,7 +139,6 @@ NAMES: dict[str, str] = {
     **_moved("jaxdist.compression.base", "jaxdist.checks", "check_fraction"),
     **_moved("jaxdist.compression.exchange", "jaxdist.exchange.compressed", "Memory"),
     "jaxdist.compression.exchange.Leader": "jaxdist.exchange.leader",
-    "jaxdist.compression.exchange.Means": "jaxdist.exchange.means",
     "jaxdist.compression.exchange.Wire": "jaxdist.exchange.wire",
     **_moved(
         "jaxdist.rules.base",
@@ -153,7 +152,6 @@ NAMES: dict[str, str] = {
     **_moved("experiments.generalization", f"{_GENERALIZATION}.grid", "GRID MEASURED name_of"),
     "experiments.generalization.said": f"{_GENERALIZATION}.run.shown",
     **_moved("experiments.logistic", f"{_LOGISTIC}.report", "Curve TARGETS plot table"),
-    **_moved("experiments.pace", "jaxdist.config", "Clock"),
     **_moved("experiments.report", "jaxdist.reporting.charts", "ACROSS NOTE"),
     **_moved("experiments.report", "jaxdist.reporting.report", "INSTEAD MANY_WORKERS render"),
     **_moved("experiments.report", "jaxdist.reporting.runs", "Run flatten read summarize"),
@@ -162,6 +160,8 @@ NAMES: dict[str, str] = {
 """Names that left their module, or went elsewhere than the rest of an old module."""
 
 ADAPTED: dict[str, str] = {
+    "experiments.pace.Clock": "jaxdist.config.Clock, with keyword arguments",
+    "jaxdist.compression.exchange.Means": 'jaxdist.exchange.means, kind="changes" if no reference',
     "jaxdist.models.checks.choice": "jaxdist.checks.check_choice",
     "jaxdist.models.checks.image": 'jaxdist.checks.check_image("input_shape", shape, least)',
     "jaxdist.models.checks.integer": "jaxdist.checks.check_integer",
@@ -169,7 +169,7 @@ ADAPTED: dict[str, str] = {
     "jaxdist.models.checks.rate": 'jaxdist.checks.check_fraction(name, value, "[0, 1)")',
     "jaxdist.topology.matcha.check_budget": 'jaxdist.checks.check_fraction("budget", budget)',
 }
-"""Functions whose replacement takes other arguments; `adapters` has one for each."""
+"""Names whose replacement takes other arguments; `adapters.ADAPTERS` has an entry for each."""
 
 METHODS: dict[str, dict[str, str]] = {
     "jaxdist.training.faults.StopSignal": {"told": "requested"},
