@@ -24,7 +24,7 @@ Region = Literal["segment", "box", "hull"]
 
 
 def standard(task: Task) -> Task:
-    """The task as it is."""
+    """The task's own loss, without adversarial training."""
     return task
 
 
@@ -36,7 +36,7 @@ def pgd(
     steps: int = 10,
     norm: Norm = "linf",
 ) -> Task:
-    """The loss at the worst images that PGD finds near those of the batch.
+    """PGD adversarial training: minimises the loss on adversarial versions of each batch.
 
         min_w max_{|x' - x| <= epsilon} loss(w, x', y)
 
@@ -44,10 +44,10 @@ def pgd(
 
     Args:
         task: whose batches are (x, ...), x images of pixels 0..255.
-        epsilon: radius of the ball, where pixels are in [0, 1]; above 0.
-        step_size: of the attack; None for 2.5 epsilon / steps.
-        steps: of the attack.
-        norm: "linf" or "l2".
+        epsilon: maximum norm of the perturbation, for pixels in [0, 1]; above 0.
+        step_size: step size of the PGD attack; None uses 2.5 epsilon / steps.
+        steps: number of PGD attack steps.
+        norm: norm that bounds the perturbation, "linf" or "l2".
 
     Raises:
         ValueError: if an argument is out of range; by the task, if x are no images.
@@ -86,7 +86,7 @@ def trades(
     steps: int = 10,
     norm: Norm = "linf",
 ) -> Task:
-    """The loss, and how far the answers change near each image (TRADES).
+    """TRADES adversarial training: the loss plus the KL divergence of predictions under attack.
 
         loss(w, x, y) + beta KL(softmax f(x) || softmax f(x'))
 
@@ -95,13 +95,13 @@ def trades(
 
     Args:
         task: as of `pgd`, with one class an example, or a pixel.
-        beta: weight of the divergence, at least 0.
-        symmetric: adds the divergence the other way round, KL(softmax f(x') || softmax f(x)): the
-            regulariser that SMART fine-tunes with, of which the proximal steps are not here.
-        epsilon: as of `pgd`.
-        step_size: as there.
-        steps: as there.
-        norm: as there.
+        beta: weight of the KL divergence, at least 0.
+        symmetric: also add the reverse divergence, KL(softmax f(x') || softmax f(x)). This is
+            SMART's regulariser; SMART's proximal steps are not implemented.
+        epsilon: maximum norm of the perturbation, for pixels in [0, 1]; above 0.
+        step_size: step size of the PGD attack; None uses 2.5 epsilon / steps.
+        steps: number of PGD attack steps.
+        norm: norm that bounds the perturbation, "linf" or "l2".
 
     Raises:
         ValueError: as `pgd`; if the task does not say what the model gives in training; by the
@@ -143,7 +143,7 @@ def rat(
     steps: int = 10,
     norm: Norm = "linf",
 ) -> Task:
-    """Points of the region that PGD passes, with smoother labels the farther they are (RAT).
+    """Regional adversarial training (RAT): points on PGD's path, labels smoothed by distance.
 
     With PGD's path x_0 .. x_K, k uniform in 0..K-1 and u uniform in [0, 1]:
 
@@ -152,14 +152,16 @@ def rat(
 
     Args:
         task: a classification; its own loss is not used.
-        smoothing: of the labels at the edge of the ball, in [0, 1].
-        region: "segment", one u for an example; "box", one for each pixel; "hull", x' uniform in
-            the smallest box round the whole path. What is outside the ball is projected to it.
-        samples: points of each path.
-        epsilon: as of `pgd`.
-        step_size: as there.
-        steps: as there.
-        norm: as there.
+        smoothing: label smoothing at distance `epsilon`, in [0, 1]; it is proportional to the
+            distance.
+        region: where points are sampled. "segment" interpolates between two PGD iterates with one
+            weight u per example, and "box" with one per pixel; "hull" samples uniformly in the
+            path's bounding box. Points are projected onto the epsilon ball.
+        samples: number of points sampled from each attack path.
+        epsilon: maximum norm of the perturbation, for pixels in [0, 1]; above 0.
+        step_size: step size of the PGD attack; None uses 2.5 epsilon / steps.
+        steps: number of PGD attack steps.
+        norm: norm that bounds the perturbation, "linf" or "l2".
 
     Raises:
         ValueError: as `trades`; by the task, for other batches than (x, y) with one class an
