@@ -1,4 +1,4 @@
-"""What bad workers do, to test rules with: they change what they bring to a sync.
+"""Byzantine attacks for testing rules: faulty workers alter what they contribute to a sync.
 
 `ATTACKS` names them. An attack is an optax transformation between the local optimizer and the rule,
 `optax.chain(optax.sgd(0.1), sign_flip(axis, 8), local_sgd(axis, period=8))`: at each sync the last
@@ -56,13 +56,14 @@ class Seen(NamedTuple):
 def sign_flip(
     axis: Axis, period: int, *, workers: int = 2, scale: float = 1.0
 ) -> optax.GradientTransformationExtraArgs:
-    """The opposite way: y = start - scale (mean - start), start being where the last sync ended.
+    """Sign flipping: y = start - scale (mean - start), where start is the model at the last sync.
 
     Args:
         axis: the workers' axis.
         period: steps from one sync of the rule to the next.
-        workers: how many are bad, the last ones.
-        scale: how far, above 0, of the way that the good ones have gone on average.
+        workers: number of Byzantine workers; they have the highest indices.
+        scale: size of the reversed update, as a multiple of the honest workers' mean update; above
+            0.
 
     Raises:
         ValueError: for a wrong argument; in `update`, if no good worker is left.
@@ -75,13 +76,13 @@ def sign_flip(
 def noise(
     axis: Axis, period: int, *, workers: int = 2, scale: float = 1.0
 ) -> optax.GradientTransformationExtraArgs:
-    """Large noise: y = mean + scale z, z ~ N(0, I).
+    """Gaussian attack: Byzantine workers send y = mean + scale z, with z ~ N(0, I).
 
     Args:
         axis: the workers' axis.
         period: steps from one sync of the rule to the next.
-        workers: how many are bad, the last ones.
-        scale: standard deviation of the noise of each parameter, above 0.
+        workers: number of Byzantine workers; they have the highest indices.
+        scale: standard deviation of the noise added to each parameter, above 0.
 
     Raises:
         ValueError: for a wrong argument; in `update`, if no good worker is left.
@@ -98,13 +99,13 @@ def noise(
 def little(
     axis: Axis, period: int, *, workers: int = 2, scale: float = 1.0
 ) -> optax.GradientTransformationExtraArgs:
-    """A little is enough: y = mean - scale deviation, hidden in what the good ones differ by.
+    """A Little Is Enough: Byzantine workers send y = mean - scale std, within the honest spread.
 
     Args:
         axis: the workers' axis.
         period: steps from one sync of the rule to the next.
-        workers: how many are bad, the last ones.
-        scale: z, above 0, in standard deviations of what the good workers bring.
+        workers: number of Byzantine workers; they have the highest indices.
+        scale: z, the shift in standard deviations of the honest workers' parameters; above 0.
 
     Raises:
         ValueError: for a wrong argument; in `update`, if no good worker is left.
@@ -117,12 +118,12 @@ def little(
 
 
 def nan(axis: Axis, period: int, *, workers: int = 2) -> optax.GradientTransformationExtraArgs:
-    """Not a number: y = NaN.
+    """Faulty workers send NaN in place of their parameters.
 
     Args:
         axis: the workers' axis.
         period: steps from one sync of the rule to the next.
-        workers: how many are bad, the last ones.
+        workers: number of faulty workers; they have the highest indices.
 
     Raises:
         ValueError: for a wrong argument; in `update`, if no good worker is left.
