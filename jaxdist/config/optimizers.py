@@ -23,12 +23,12 @@ def _warmed_up(schedule: optax.Schedule, peak: float, steps: int, warmup: float)
 
 
 def constant(learning_rate: float, steps: int, *, warmup: float = 0.0) -> optax.Schedule:
-    """One learning rate for the whole run.
+    """A constant learning rate.
 
     Args:
         learning_rate: the rate after the warm-up.
         steps: length of the run in steps.
-        warmup: fraction of the run over which the rate rises linearly from 0.
+        warmup: fraction of the run over which the learning rate rises linearly from 0.
 
     Returns:
         step -> learning rate.
@@ -40,13 +40,13 @@ def constant(learning_rate: float, steps: int, *, warmup: float = 0.0) -> optax.
 def cosine(
     learning_rate: float, steps: int, *, warmup: float = 0.0, final: float = 0.0
 ) -> optax.Schedule:
-    """Half a cosine from the learning rate down to `final` times it.
+    """Cosine decay from the learning rate to `final` times the learning rate.
 
     Args:
         learning_rate: the rate after the warm-up.
         steps: length of the run in steps.
-        warmup: fraction of the run over which the rate rises linearly from 0.
-        final: the last rate, as a fraction of the learning rate.
+        warmup: fraction of the run over which the learning rate rises linearly from 0.
+        final: final learning rate, as a fraction of the peak learning rate.
 
     Returns:
         step -> learning rate.
@@ -64,14 +64,14 @@ def drops(
     at: tuple[float, ...] = (0.5, 0.75),
     factor: float = 0.1,
 ) -> optax.Schedule:
-    """Multiplies the learning rate by `factor` at given points of the run.
+    """Step decay: multiplies the learning rate by `factor` at given points of the run.
 
     Args:
         learning_rate: the rate after the warm-up.
         steps: length of the run in steps.
-        warmup: fraction of the run over which the rate rises linearly from 0.
-        at: the points of the drops, as fractions of the run in increasing order.
-        factor: what each drop multiplies the rate by.
+        warmup: fraction of the run over which the learning rate rises linearly from 0.
+        at: when the learning rate drops, as fractions of the run in increasing order.
+        factor: factor applied to the learning rate at each drop.
 
     Returns:
         step -> learning rate.
@@ -123,10 +123,10 @@ def sgd(
 
     Args:
         learning_rate: step -> learning rate.
-        momentum: decay of the momentum, in [0, 1); 0 is plain SGD.
-        nesterov: Nesterov's momentum instead of the heavy ball's.
+        momentum: momentum coefficient, in [0, 1); 0 is plain SGD.
+        nesterov: use Nesterov momentum instead of heavy-ball momentum.
         weight_decay: L2 penalty, added to the gradient of every parameter.
-        l2_sp: L2 penalty of the way from the first parameters, for fine-tuning.
+        l2_sp: L2-SP penalty on the distance from the initial parameters, for fine-tuning.
 
     Returns:
         The optimizer of one worker.
@@ -152,11 +152,11 @@ def adamw(
 
     Args:
         learning_rate: step -> learning rate.
-        b1: decay of the mean of the gradients, in [0, 1).
-        b2: decay of the mean of the squared gradients, in [0, 1).
-        weight_decay: decoupled decay of every parameter, times the learning rate.
-        clip: largest norm of a worker's gradient; 0 does not clip.
-        l2_sp: L2 penalty of the way from the first parameters, for fine-tuning.
+        b1: decay rate of the first moment estimate, in [0, 1).
+        b2: decay rate of the second moment estimate, in [0, 1).
+        weight_decay: decoupled weight decay of every parameter, multiplied by the learning rate.
+        clip: clip each worker's gradient to this norm; 0 disables clipping.
+        l2_sp: L2-SP penalty on the distance from the initial parameters, for fine-tuning.
 
     Returns:
         The optimizer of one worker.
@@ -171,12 +171,13 @@ def adamw(
 def spfb(
     learning_rate: optax.Schedule, *, damping: float = 0.01, averaging: float | None = None
 ) -> optax.GradientTransformation:
-    """SPFB, for log-linear models alone, as `mlp(widths=())`: steps by a bound of the curvature.
+    """SPFB: steps by a bound on the curvature. Only for log-linear models, as `mlp(widths=())`.
 
     Args:
         learning_rate: step -> learning rate; for small batches it must fall.
-        damping: added to the curvature, above 0; also the L2 penalty of every parameter.
-        averaging: share of a new batch in the curvature, in (0, 1]; None for the mean over all.
+        damping: damping added to the curvature, above 0; also the L2 penalty on every parameter.
+        averaging: weight of each new batch in the curvature's moving average, in (0, 1]; None
+            averages all batches equally.
 
     Returns:
         The optimizer of one worker.
@@ -192,13 +193,14 @@ def lspfb(
     rank: int = 10,
     averaging: float | None = None,
 ) -> optax.GradientTransformation:
-    """SPFB with a curvature of low rank and a diagonal, for more parameters.
+    """SPFB with a low-rank plus diagonal curvature estimate, for models with more parameters.
 
     Args:
         learning_rate: step -> learning rate; for small batches it must fall.
-        damping: added to the curvature, above 0; also the L2 penalty of every parameter.
-        rank: of the curvature; at most the number of parameters.
-        averaging: share of a new batch in the curvature, in (0, 1]; None for the mean over all.
+        damping: damping added to the curvature, above 0; also the L2 penalty on every parameter.
+        rank: rank of the curvature estimate, at most the number of parameters.
+        averaging: weight of each new batch in the curvature's moving average, in (0, 1]; None
+            averages all batches equally.
 
     Returns:
         The optimizer of one worker.
@@ -210,7 +212,7 @@ def lspfb(
 def plain(
     loss: Callable[..., Any], *, has_aux: bool = False
 ) -> Callable[..., tuple[Any, optax.Params]]:
-    """The gradient at the parameters themselves.
+    """The ordinary gradient at the current parameters.
 
     Args:
         loss: `loss(params, batch, key)`.
@@ -230,16 +232,16 @@ def lpf_increasing(
     scale: Scale = "std",
     has_aux: bool = False,
 ) -> flatness.Oracle:
-    """LPF-SGD with noise that grows along a cosine: the paper's recipe where data are augmented.
+    """LPF-SGD with noise increasing on a cosine schedule: the paper's recipe for augmented data.
 
     Args:
         loss: `loss(params, batch, key)`.
-        transition_steps: steps until the noise is at its largest, usually those of the run.
-        gamma: the size of the noise at the start.
-        final_ratio: the last gamma over the first.
-        num_samples: gradients averaged in a step, M; it divides the batch.
-        scale: what the noise grows with, as in `jaxdist.flatness.deviation`: "std", "var",
-            "std_norm" (the norm of a filter), "elementwise" (a parameter) or "isotropic".
+        transition_steps: steps until the noise reaches its maximum, usually the length of the run.
+        gamma: initial magnitude of the parameter noise.
+        final_ratio: ratio of the final `gamma` to the initial one.
+        num_samples: number of noise samples per step, M; it must divide the batch size.
+        scale: how the noise scales with the parameters (see `jaxdist.flatness.deviation`): "std",
+            "var", "std_norm" (by filter norm), "elementwise" (by parameter) or "isotropic".
         has_aux: whether the loss returns a pair of the loss and something else.
     """
     grows = flatness.cosine_increase_schedule(gamma, final_ratio, transition_steps)
@@ -251,7 +253,7 @@ def lpf_increasing(
 def no_drop(
     steps_per_epoch: int, *, total_steps: int | None = None, axis: Axis | None = None
 ) -> optax.GradientTransformation:
-    """Leaves the learning rate to the schedule.
+    """No automatic learning rate drops; only the schedule applies.
 
     Args:
         steps_per_epoch: not used.
@@ -263,22 +265,22 @@ def no_drop(
 
 
 def no_algorithm() -> None:
-    """Nothing is federated: the workers learn by the rule."""
+    """No federated learning: the workers train with the rule."""
 
 
 def no_attack(axis: Axis, period: int) -> optax.GradientTransformation:
-    """All workers are good."""
+    """No attack: all workers are honest."""
     del axis, period
     return optax.identity()
 
 
 def label_flip(axis: Axis, period: int, *, workers: int = 2) -> optax.GradientTransformation:
-    """The last workers train with labels turned round, y as K - 1 - y; they send what comes of it.
+    """Label flipping: Byzantine workers train on label K - 1 - y instead of y, and sync as usual.
 
     Args:
         axis: not used.
         period: not used.
-        workers: how many are bad.
+        workers: number of Byzantine workers; they have the highest indices.
     """
     del axis, period
     check_integer("workers", workers, 0)
