@@ -27,8 +27,9 @@ def digits(
     The grey values 0..16 are rescaled to 0..255.
 
     Args:
-        size: side of the images in pixels, from 8; 28 or 32 for models made for larger images.
-        resize: how larger images are made from the 8 x 8 ones.
+        size: image side length in pixels, at least 8; use 28 or 32 for models built for larger
+            images.
+        resize: interpolation used to enlarge the 8 x 8 images.
         channels: 1, or 3 for models that expect colour (the same image in each).
 
     Raises:
@@ -80,7 +81,7 @@ ATTRIBUTES = {
 
 
 def digit_attributes() -> Dataset:
-    """The bundled digits, each with 4 labels that it has or not: odd, prime, at least 5, a loop.
+    """The bundled digits with 4 binary labels each: odd, prime, at least 5, has a loop.
 
     The images and the split are those of `digits`; y is `[B, 4]` of 0 and 1, in the order of
     `ATTRIBUTES`. The labels are made from the class, and by no one who looked at the images: they
@@ -98,7 +99,7 @@ def digit_attributes() -> Dataset:
 
 
 def digit_heads() -> Dataset:
-    """The bundled digits, each with two classes: the digit, and its parity (1 for odd ones).
+    """The bundled digits with two class labels each: the digit and its parity (1 for odd).
 
     The images and the split are those of `digits`; y is `[B, 2]`.
 
@@ -114,7 +115,7 @@ def digit_heads() -> Dataset:
 
 
 def diabetes() -> Dataset:
-    """The bundled table of 442 diabetes patients: 10 numbers each, and how far it came in a year.
+    """The bundled diabetes regression data: 442 patients, 10 features, progression after a year.
 
     Inputs and targets have mean 0 and deviation 1 over the training part. Every fifth patient in
     order of the target is a test example: 353 for training, 89 for testing.

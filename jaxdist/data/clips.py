@@ -19,16 +19,16 @@ DIRECTIONS = ((0, 1), (1, 1), (1, 0), (1, -1), (0, -1), (-1, -1), (-1, 0), (-1, 
 
 
 def clips(*, train: int = 1200, test: int = 600, seed: int = 0) -> Dataset:
-    """Digits that move across 8 frames of 20 x 20 pixels; the class is one of 8 directions.
+    """Synthetic video of a digit moving over 8 frames of 20 x 20; the class is one of 8 directions.
 
     A digit moves by 1 to 1.6 pixels a frame along each axis, from anywhere, and comes in again
     where it leaves. So no single frame says anything of the class, and a clip that is played
     backwards has the opposite one. Digits of the training part are in training clips only.
 
     Args:
-        train: clips for training.
-        test: clips for testing.
-        seed: of what is drawn.
+        train: number of training clips.
+        test: number of test clips.
+        seed: random seed of the synthetic data.
 
     Raises:
         ValueError: if an option is out of range.
@@ -71,9 +71,9 @@ def clip_folder(*, path: str, train: str = "train", test: str = "test") -> Datas
     them. Clips are read when they are asked for; mean and std come from 128 training clips.
 
     Args:
-        path: the folder.
-        train: the folder in it of the training clips.
-        test: that of the test clips, whose classes are among the training clips'.
+        path: root folder of the data set.
+        train: subfolder of `path` with the training clips.
+        test: subfolder of `path` with the test clips; their classes must occur in the training set.
 
     Raises:
         ValueError: if a folder is missing or has no clips, a class has none to train on, a file is

@@ -36,18 +36,19 @@ def faces(
     spread: float = 0.15,
     seed: int = 0,
 ) -> Dataset:
-    """Faces of 24 x 24 pixels in colour: the expression, and how pleasant and excited they look.
+    """Synthetic 24 x 24 colour faces, labelled with expression, valence and arousal.
 
     y is float `[B, 3]`: the expression 0..6 in the order of `EXPRESSIONS`, valence and arousal in
     [-1, 1], NaN where a training label is missing. The same persons are in both parts.
 
     Args:
-        train: images with the expression alone, with valence and arousal alone, and with all three.
-        test: images for testing, with all labels.
-        persons: how many different faces there are.
-        noise: deviation of the pixels, which are in [0, 1].
-        spread: deviation of mouth, brows and eyes from those of the expression.
-        seed: of what is drawn.
+        train: numbers of training images labelled with the expression only, with valence and
+            arousal only, and with all three.
+        test: number of test images, which have all labels.
+        persons: number of distinct identities.
+        noise: standard deviation of the noise added to the pixels, which are in [0, 1].
+        spread: standard deviation of the mouth, brow and eye shapes around those of the expression.
+        seed: random seed of the synthetic data.
 
     Raises:
         ValueError: if an option is out of range.

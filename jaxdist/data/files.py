@@ -78,13 +78,13 @@ def text(
     dropped.
 
     Args:
-        path: the file to learn, of any encoding; None for Python's reference.
+        path: text file to train on, in any encoding; None uses the Python language reference.
         length: bytes per sequence, T.
-        test_fraction: share of the file that is kept for testing, between 0 and 1.
-        stride: bytes from the beginning of one training sequence to that of the next; None for
-            `length`. With less a byte is seen in several contexts, and there are more sequences.
-        vocabulary: size of the vocabulary, from 256: larger than bytes need, a model has the shapes
-            that it has with a tokenizer's.
+        test_fraction: fraction of the file held out for testing, between 0 and 1.
+        stride: bytes between the starts of consecutive training sequences; None uses `length`. A
+            smaller stride gives more, overlapping sequences.
+        vocabulary: vocabulary size, at least 256. A larger value gives the model the shapes it
+            would have with a tokenizer of that size.
 
     Raises:
         ValueError: if the file is missing or too short for a sequence in each part, or an option

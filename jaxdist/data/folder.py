@@ -36,25 +36,26 @@ def image_folder(
     check: bool = True,
     skip_broken: bool = False,
 ) -> Dataset:
-    """A folder of colour images, as ImageNet's: `path/train/CLASS/*.JPEG`, `path/val/CLASS/*.JPEG`.
+    """Colour images in ImageNet's layout: `path/train/CLASS/*.JPEG`, `path/val/CLASS/*.JPEG`.
 
     The classes are the folders in `path/train`, in the order of their names; folders in them belong
     to them. Images are read and decoded when they are asked for, by a pool of threads, or of
     processes if the run has them; mean and std come from 1,024 training images.
 
     Args:
-        path: the folder.
-        size: side in pixels that each image is brought to: of its central square, the middle
-            crop_fraction is resized.
-        train: the folder in it of the training images.
-        test: that of the test images, whose classes are among the training images'.
-        crop_fraction: share of the shorter side that is kept, above 0 and at most 1.
-        random_crop: of the training images, when they are trained on, resize a random part of at
-            least this share of the area and of aspect 3/4 to 4/3; None: the central crop.
-        check: look, before anything begins, whether the files begin and end as they should, and
-            decode those that do not. It opens every file: a broken one is found at once.
-        skip_broken: put the next image of the same class in the place of one that is broken, and
-            report how many there are; else such an image is an error.
+        path: root folder of the data set.
+        size: side length in pixels to which each image is resized, after a centre crop of
+            `crop_fraction`.
+        train: subfolder of `path` with the training images.
+        test: subfolder of `path` with the test images; their classes must occur in the training
+            set.
+        crop_fraction: fraction of the shorter side kept by the centre crop, in (0, 1].
+        random_crop: minimum area fraction of the random resized crop applied during training, with
+            aspect ratio 3/4 to 4/3. None uses the centre crop.
+        check: before training, check the first and last bytes of every file and decode the
+            suspicious ones. This opens every file, but finds corrupt images at once.
+        skip_broken: replace each corrupt image with the next image of its class, and report how
+            many are corrupt. Otherwise a corrupt image is an error.
 
     Raises:
         ValueError: if a folder is missing or has no images, a class has none to train on, an option

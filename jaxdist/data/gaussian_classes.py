@@ -9,7 +9,7 @@ from jaxdist.data.sources import Dataset, TreeSource
 def gaussian_classes(
     *, classes: int = 11, features: int = 16, per_class: int = 150, seed: int = 0
 ) -> Dataset:
-    """Classes of two Gaussians each, of which 0 and 1 overlap.
+    """Synthetic classes, each a mixture of two Gaussians; classes 0 and 1 overlap.
 
         x ~ N(m_cj, 0.49 A_c' A_c),  A_c = I + 0.4 G_c / sqrt(D),  m_cj ~ N(m_c, 0.25 I)
 
@@ -17,10 +17,10 @@ def gaussian_classes(
     pool of which only 0 and 1 are to be learned it has strangers near to and far from them.
 
     Args:
-        classes: how many, from 2.
-        features: D.
-        per_class: examples of each class, as many for training as for testing.
-        seed: decides every draw.
+        classes: number of classes, at least 2.
+        features: number of input features, D.
+        per_class: examples per class, in the training set and again in the test set.
+        seed: random seed of the synthetic data.
 
     Raises:
         ValueError: if a number is out of range.

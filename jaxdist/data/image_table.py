@@ -37,12 +37,13 @@ def image_table(
     images are decoded at once and stay in memory. It is for the task `multitask`.
 
     Args:
-        path: the folder.
-        size: side in pixels that each image is brought to, as by `image_folder`.
-        classes: columns that hold classes, written in any way.
-        numbers: columns that hold numbers in [-1, 1].
-        train: the folder in `path` of the training images.
-        test: that of the test images, whose classes are among the training images'.
+        path: root folder of the data set.
+        size: side length in pixels to which each image is resized, as in `image_folder`.
+        classes: names of the columns with class labels, which may be any text.
+        numbers: names of the columns with regression targets in [-1, 1].
+        train: subfolder of `path` with the training images.
+        test: subfolder of `path` with the test images; their classes must occur in the training
+            set.
 
     Raises:
         ValueError: if no column is named, or a table, a column, an image or a label is missing,

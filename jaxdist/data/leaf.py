@@ -22,7 +22,7 @@ from jaxdist.data.sources import (
 
 
 def leaf(*, path: str, shape: tuple[int, ...] = ()) -> Dataset:
-    """A folder of LEAF: `train/*.json` and `test/*.json`, which say whose each example is.
+    """A federated data set in LEAF format: `train/*.json` and `test/*.json`, grouped by client.
 
     A file is {"users": [name, ...], "user_data": {name: {"x": [...], "y": [...]}}}; what else it
     holds is not read. Examples are in the order of the files' names and of the users in them. The
@@ -37,7 +37,7 @@ def leaf(*, path: str, shape: tuple[int, ...] = ()) -> Dataset:
 
     Args:
         path: the folder that holds `train` and `test`.
-        shape: of the images, as (28, 28) or (32, 32, 3); () where x is no image.
+        shape: image shape, such as (28, 28) or (32, 32, 3); () if the inputs are not images.
 
     Raises:
         ValueError: if a file is missing or of another format; it names the file and the user.

@@ -55,15 +55,15 @@ class ListSource:
 
 
 def letor(*, path: str, documents: int | None = None) -> Dataset:
-    """Lists in the text format of LETOR, MSLR-WEB and SVM-rank: a folder of `train` and `test.txt`.
+    """Ranking data in LETOR, MSLR-WEB or SVM-rank text format: `train.txt` and `test.txt`.
 
     A line is a document: its grade, its query and its features, as `2 qid:10 1:0.5 3:-1.2 # note`;
     features that are not there are 0.
 
     Args:
-        path: the folder, as `MSLR-WEB10K/Fold1`.
-        documents: the length of all lists; of longer ones the first documents are taken. None for
-            that of the longest.
+        path: folder of the two files, such as `MSLR-WEB10K/Fold1`.
+        documents: documents per query; longer lists are truncated. None uses the longest list's
+            length.
 
     Raises:
         ValueError: if a file is not there, or a line is none of the format, with its number.
@@ -116,7 +116,7 @@ def _located(files: list[Path], error: ValueError) -> ValueError:
 def ranking_lists(
     *, queries: int = 800, documents: int = 20, clusters: int = 12, seed: int = 0
 ) -> Dataset:
-    """Generated queries of which some kinds are frequent: three quarters for training.
+    """Synthetic ranking queries in clusters of unequal size; three quarters are for training.
 
     A query is of cluster c with a probability ~ 1 / (c + 1), and is a point z ~ N(z_c, 0.3^2 I) in
     5 dimensions, z_c ~ N(0, 1.5^2 I). A document is f ~ N(0, I) in 15. How relevant it is,
@@ -124,10 +124,10 @@ def ranking_lists(
     of all. The features are z and f. `labels` are the clusters.
 
     Args:
-        queries: how many.
-        documents: of each.
-        clusters: kinds of queries.
-        seed: decides every draw.
+        queries: number of queries.
+        documents: documents per query.
+        clusters: number of query clusters.
+        seed: random seed of the synthetic data.
 
     Raises:
         ValueError: if there are fewer than 4 queries, or a number is below 1.

@@ -20,16 +20,16 @@ def scenes(
     test: int = 400,
     seed: int = 0,
 ) -> Dataset:
-    """Digits of 16 x 16 pixels at random places of cloudy images of 32 x 32.
+    """Synthetic scenes: 16 x 16 digits at random positions on cloudy 32 x 32 backgrounds.
 
     With masks y is `[B, 32, 32]`: 0 for the background, 1 + d for a pixel of the digit d; so there
     are 11 classes. Digits of the training part are in training images only.
 
     Args:
-        label: "mask" for a class a pixel, "class" for the digit of the image.
-        train: images for training.
-        test: images for testing.
-        seed: of what is drawn.
+        label: "mask" labels every pixel (segmentation); "class" labels the image with its digit.
+        train: number of training images.
+        test: number of test images.
+        seed: random seed of the synthetic data.
 
     Raises:
         ValueError: if an option is out of range.

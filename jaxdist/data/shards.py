@@ -12,7 +12,7 @@ from jaxdist.data.interfaces import Source
 
 
 def iid(source: Source, workers: int, seed: int) -> list[np.ndarray]:
-    """Equal random shards: a permutation of the examples cut into W parts.
+    """IID shards: the shuffled examples are split equally among the workers.
 
     Args:
         source: the training set, N examples.
@@ -39,7 +39,7 @@ def iid(source: Source, workers: int, seed: int) -> list[np.ndarray]:
 def dirichlet(
     source: Source, workers: int, seed: int, *, alpha: float = 0.5, minimum: int = 1
 ) -> list[np.ndarray]:
-    """Label-skewed shards of unequal sizes: each class is divided in Dirichlet proportions.
+    """Non-IID shards of unequal size: each class is split among workers in Dirichlet proportions.
 
     For each class c in turn draw q ~ Dirichlet(alpha, ..., alpha) over the workers, put q_w = 0 for
     each worker that already holds N / W examples or more, and divide the class in proportion to q.
@@ -50,7 +50,7 @@ def dirichlet(
         workers: number of shards, W.
         seed: decides every draw; 0 or above.
         alpha: concentration; small values give each worker few classes, large ones all of them.
-        minimum: the fewest examples that a shard may hold; at least the batch size for training.
+        minimum: minimum examples per shard; training needs at least the batch size.
 
     Returns:
         W index arrays.

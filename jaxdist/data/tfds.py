@@ -30,27 +30,29 @@ def tfds(
     random_crop: float | None = None,
     in_memory: bool = True,
 ) -> Dataset:
-    """Any prepared set of tensorflow-datasets with an image and a class label.
+    """A prepared tensorflow-datasets data set with an image and a class label per example.
 
     Prepare it once with (all on one line):
     `python -c "import tensorflow_datasets as tfds; tfds.builder('NAME', data_dir='DIR',
     file_format='array_record').download_and_prepare()"`.
 
     Args:
-        name: the set, such as mnist, cifar10 or imagenet2012; also "name/config:version".
-        data_dir: where it was prepared; None is $TFDS_DATA_DIR, or else ~/tensorflow_datasets.
-        train_split: the training examples, such as "train" or "train[:90%]".
-        test_split: the test examples ("validation" for imagenet2012).
-        image_key: the feature that is the image.
-        label_key: the feature that is the class.
-        size: side in pixels that each image is brought to: of its central square, the middle
-            crop_fraction is resized. None keeps the images as they are; they must have one shape.
-        crop_fraction: share of the shorter side that is kept, above 0 and at most 1.
-        random_crop: of the training images, when they are trained on, resize a random part of at
-            least this share of the area (0.08 is usual) and of aspect 3/4 to 4/3; None: the central
-            crop.
-        in_memory: decode everything at the start (small sets), or each example when it is read, by
-            a pool of threads (ImageNet); then mean and std come from 1,024 training images.
+        name: data set name, such as mnist, cifar10 or imagenet2012, or "name/config:version".
+        data_dir: folder of the prepared data; None uses $TFDS_DATA_DIR, or else
+            ~/tensorflow_datasets.
+        train_split: split used for training, such as "train" or "train[:90%]".
+        test_split: split used for testing ("validation" for imagenet2012).
+        image_key: name of the image feature.
+        label_key: name of the class label feature.
+        size: side length in pixels to which each image is resized, after a centre crop of
+            `crop_fraction`. None keeps the images unchanged; they must then all have the same
+            shape.
+        crop_fraction: fraction of the shorter side kept by the centre crop, in (0, 1].
+        random_crop: minimum area fraction (usually 0.08) of the random resized crop applied during
+            training, with aspect ratio 3/4 to 4/3. None uses the centre crop.
+        in_memory: True decodes all images at the start (small data sets). False decodes them on
+            demand in a thread pool (ImageNet), and estimates mean and std from 1,024 training
+            images.
 
     Raises:
         ValueError: if the set is unknown or not prepared, lacks a split or a feature, or an option

@@ -22,7 +22,7 @@ def tokens(
     test_fraction: float = 0.01,
     bytes_per_token: float = 0.0,
 ) -> Dataset:
-    """A file of token ids, for next-token prediction: documents one after the other, packed.
+    """A file of token ids for next-token prediction, with the documents packed end to end.
 
     The file holds nothing but unsigned little-endian integers, as `numpy.tofile` writes them, each
     document with the token that ends it. It is cut into windows that overlap by one token, across
@@ -31,15 +31,15 @@ def tokens(
     is read to check its ids, if its type can hold larger ones than the vocabulary.
 
     Args:
-        path: the file to learn.
+        path: token file to train on.
         length: tokens per sequence, T.
-        dtype: of the ids in the file.
-        vocabulary: number of ids, that which the file was made with or more.
-        test_path: another file to test with; None for the end of the first.
-        test_fraction: share of the file that is kept for testing, between 0 and 1, without
-            `test_path`.
-        bytes_per_token: bytes of the test text over its tokens, from which bits a byte are
-            reported; 0: they are not.
+        dtype: integer type of the ids in the file.
+        vocabulary: vocabulary size, at least that of the tokenizer that wrote the file.
+        test_path: separate token file for testing; None holds out the end of `path`.
+        test_fraction: fraction of `path` held out for testing if there is no `test_path`, between 0
+            and 1.
+        bytes_per_token: mean bytes per token of the test text, used to report bits per byte. 0
+            omits that metric.
 
     Raises:
         ValueError: if a file is missing, its size is no multiple of the type's, an id is not in the
