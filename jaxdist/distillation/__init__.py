@@ -1,4 +1,4 @@
-"""Elastic distillation: soft labels from teachers that come and go, or from a file.
+"""Elastic distillation: soft labels from a file, or from teachers that may join and leave.
 
 `TEACHERS` is the table that the command line, the tests and the docs read:
 `factory(dataset, **options) -> Dataset`, whose training batches carry soft labels.
@@ -27,12 +27,12 @@ from jaxdist.distillation.teacher import Serves, Teacher, log_mean, make_label
 
 
 def none(dataset: Dataset) -> Dataset:
-    """No teacher: the data as they are."""
+    """No teacher: train on the data set's own labels."""
     return dataset
 
 
 def file(dataset: Dataset, *, path: str) -> Dataset:
-    """Soft labels in a file, as `jaxdist teacher --out` writes it.
+    """Soft labels from a file written by `jaxdist teacher --out`.
 
     Args:
         dataset: the data.
@@ -59,24 +59,25 @@ def service(
     secret: str | None = None,
     version: str | None = None,
 ) -> Dataset:
-    """Soft labels of teachers that are asked while the student trains.
+    """Soft labels requested from teacher servers while the student trains.
 
     Nobody is asked before the first batch is needed.
 
     Args:
         dataset: the data.
         coordinator: the address HOST:PORT of the coordinator that assigns teachers.
-        teachers: their addresses instead, where there is no coordinator.
-        top: classes that are asked for, the likeliest ones; 0 for all.
-        in_flight: batches that are asked for ahead, at most.
-        most: teachers that a process of the student asks for, at most.
-        when_none: what is done when no teacher answers for so long: wait (then it is an error),
-            hard_labels, or last_cached for those that the examples had last.
-        patience: so many seconds.
-        lease: seconds in which a teacher must answer; else another is asked.
-        secret: the file of the secret that all of the service share.
-        version: what the teachers must serve, as the coordinator's status shows it; None: what the
-            first one does.
+        teachers: addresses of the teachers, when there is no coordinator.
+        top: request only this many of the most probable classes; 0 requests all.
+        in_flight: maximum number of batches requested in advance.
+        most: maximum number of teachers that each student process asks for.
+        when_none: what to do when no teacher answers for `patience` seconds: wait raises an error,
+            hard_labels trains without soft labels, last_cached reuses each example's latest soft
+            labels.
+        patience: seconds without any teacher's answer before `when_none` applies.
+        lease: seconds that a teacher has to answer before the request is sent to another.
+        secret: file with the secret shared by the coordinator, teachers and students.
+        version: model version that the teachers must serve, as shown in the coordinator's status.
+            None uses the first teacher's version.
 
     Raises:
         ValueError: if an option is out of range, or both or no way to find teachers are given.
