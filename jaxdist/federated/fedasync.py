@@ -27,7 +27,7 @@ def fedasync(
     mu: float = 0.0,
     max_staleness: int | None = None,
 ) -> Algorithm:
-    r"""Asynchronous federated learning: the server mixes each reply into its model as it comes.
+    r"""FedAsync: the server mixes in each client's model on arrival, weighted by staleness.
 
     x <- (1 - alpha_s) x + alpha_s y_i,   alpha_s = alpha d(s)
 
@@ -37,12 +37,14 @@ def fedasync(
     computes at a time.
 
     Args:
-        alpha: weight of a fresh reply, above 0, at most 1.
-        decay: how it falls with staleness.
-        a: how fast, above 0.
-        b: the staleness from which "hinge" falls, at least 0.
+        alpha: mixing weight of a client model with no staleness, in (0, 1].
+        decay: how the mixing weight decays with staleness s: "poly" is (1 + s)^-a, "constant" is 1,
+            and "hinge" is 1 up to s = b, then 1 / (a (s - b) + 1).
+        a: rate of the staleness decay, above 0.
+        b: staleness at which the "hinge" decay begins, at least 0.
         mu: strength of the proximal term, at least 0.
-        max_staleness: the largest s, from 0; what is older is dropped. None for any.
+        max_staleness: drop client updates more than this many server steps old, at least 0. None
+            sets no limit.
 
     Raises:
         ValueError: for other values; by the run, if there is no virtual clock.
@@ -88,12 +90,12 @@ def fedasync(
 
 
 def tafedavg(*, alpha: float = 0.6) -> Algorithm:
-    r"""Totally asynchronous FedAvg: each reply is averaged into the model, however stale.
+    r"""Totally asynchronous FedAvg: each client's model is averaged in on arrival, however stale.
 
     x <- (1 - alpha) x + alpha y_i
 
     Args:
-        alpha: weight of a reply, above 0, at most 1.
+        alpha: mixing weight of a client's model, in (0, 1].
 
     Raises:
         ValueError: for other values; by the run, if there is no virtual clock.

@@ -10,7 +10,7 @@ from jaxdist.federated.tiers import Tiers
 
 
 def fedat(*, tiers: int = 5, mu: float = 0.01, weighting: Weighting = "examples") -> Algorithm:
-    r"""Asynchronous tiers: FedProx among clients that are about equally fast, at their own pace.
+    r"""FedAT: tiers of clients with similar speeds each run FedProx and update asynchronously.
 
     When a tier m is through with a round that it began with x', whose clients end at y_i:
 
@@ -21,9 +21,11 @@ def fedat(*, tiers: int = 5, mu: float = 0.01, weighting: Weighting = "examples"
     is one of any tier.
 
     Args:
-        tiers: M, from 1 to the cohort, which is divided among them; 1 is FedProx.
+        tiers: number of tiers M that the cohort is divided into, from 1 to the cohort size; 1 is
+            FedProx.
         mu: strength of the proximal term mu / 2 \|\|y - x'\|\|^2, at least 0.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values; when a run begins, for more tiers than clients in a cohort,

@@ -10,7 +10,7 @@ from jaxdist.federated.fields import check_weighting
 def fedavg(
     *, server_rate: float = 1.0, momentum: float = 0.0, weighting: Weighting = "examples"
 ) -> Algorithm:
-    r"""Federated averaging: clients descend from the server's model, which moves to their mean.
+    r"""Federated averaging (FedAvg): clients train locally and the server averages their updates.
 
     m <- momentum m + sum_i p_i (x_i - x),   x <- x + server_rate m
 
@@ -18,8 +18,9 @@ def fedavg(
 
     Args:
         server_rate: the server's learning rate, above 0.
-        momentum: of the server, in [0, 1).
-        weighting: "examples", or "uniform" for p_i = 1 / |S|.
+        momentum: server momentum (FedAvgM), in [0, 1).
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.

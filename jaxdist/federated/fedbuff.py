@@ -111,7 +111,7 @@ def fedbuff(
     server_rate: float = 1.0,
     weighting: Weighting = "uniform",
 ) -> Algorithm:
-    r"""Buffered asynchronous averaging: the server updates its model with every K replies.
+    r"""FedBuff: buffered asynchronous averaging; the server steps after every K client updates.
 
     x <- x + server_rate sum_i p_i (1 + s_i)^-power (y_i - x_i)
 
@@ -120,11 +120,13 @@ def fedbuff(
     takes comes from the virtual clock.
 
     Args:
-        size: K, the replies of an update, from 1 to the cohort.
-        power: how much less stale replies count, at least 0.
-        max_staleness: the largest s_i, from 0; what is older is dropped. None for any.
+        size: buffer size K, the client updates per server step, from 1 to the cohort size.
+        power: staleness exponent, at least 0; an update of staleness s is scaled by (1 + s)^-power.
+        max_staleness: drop client updates more than this many server steps old, at least 0. None
+            sets no limit.
         server_rate: the server's learning rate, above 0.
-        weighting: "uniform" for p_i = 1 / K, or "examples".
+        weighting: client weights p_i: "uniform" for 1 / K, or "examples" for weights proportional
+            to the clients' numbers of examples.
 
     Raises:
         ValueError: for other values; by the run, if K is over the cohort or there is no virtual

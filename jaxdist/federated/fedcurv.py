@@ -40,7 +40,7 @@ def fedcurv(
     fisher_samples: int = 0,
     weighting: Weighting = "examples",
 ) -> Algorithm:
-    r"""FedAvg whose clients stay where the others' losses curve: EWC between clients.
+    r"""FedCurv: FedAvg with an elastic weight consolidation (EWC) penalty between clients.
 
     Client s descends L_s(y) + lam sum_{j != s} (y - theta_j)^T diag(F_j) (y - theta_j), that is
 
@@ -56,16 +56,20 @@ def fedcurv(
     is no 1/2 in front of lam. A client whose U_s is negative by more than rounding is left out.
 
     Args:
-        lam: strength, at least 0; 0 is FedAvg.
-        penalty: "proximal": after each step y <- (y + 2 eta lam V_s) / (1 + 2 eta lam U_s), stable
-            for any lam, eta being the learning rate; "gradient": the penalty's gradient, unstable
-            where 2 eta lam U_s > 2, and U grows with the number of clients.
-        normalize: "sum", or "mean" to divide U_s and V_s by the number of other clients in them.
-        fisher: "empirical" for the labels as they are, "sampled" for ones drawn from the model.
-        fisher_batch: square the mean gradient of each batch rather than that of each example, as
-            the public implementations do; smaller by about the batch size.
-        fisher_samples: at most so many examples for F; 0 for all.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        lam: strength of the EWC penalty, at least 0; 0 is FedAvg.
+        penalty: how the penalty is applied. "proximal" sets y <- (y + 2 eta lam V_s) / (1 + 2 eta
+            lam U_s) after each step, with learning rate eta, and is stable for any lam. "gradient"
+            adds the penalty's gradient and is unstable where 2 eta lam U_s > 2; U_s, the other
+            clients' summed Fisher information, grows with the number of clients.
+        normalize: "sum" adds up the other clients' penalties; "mean" divides U_s and V_s by the
+            number of those clients.
+        fisher: Fisher information estimate: "empirical" uses the data's labels; "sampled" draws
+            labels from the model.
+        fisher_batch: square each batch's mean gradient instead of each example's gradient, as the
+            public implementations do. The estimate is then smaller by about the batch size.
+        fisher_samples: maximum number of examples used for the Fisher information; 0 uses all.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values; by the run, for a task without `predict`.

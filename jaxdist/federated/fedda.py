@@ -41,7 +41,7 @@ def fedda(
     full_batch_from: int | None = None,
     weighting: Weighting = "uniform",
 ) -> Algorithm:
-    r"""Global momentum in every local step, of which clients only send their own part.
+    r"""FedDA: local steps use the global momentum; clients send their part of it. RECONSTRUCTED.
 
     A RECONSTRUCTION from the abstract of the paper; not its algorithm step by step. (Another
     method of that name, for constrained problems, has nothing to do with it.)
@@ -62,17 +62,20 @@ def fedda(
     optimizer with full batches.
 
     Args:
-        base: the centralised optimizer.
+        base: the centralised optimizer that the algorithm emulates.
         b1: decay of the momentum, in [0, 1).
-        b2: decay of V with "adam", in [0, 1).
-        tau: the root of the first V, above 0.
-        eps: added to the root of V, at least 0.
+        b2: decay rate of the second moment V with base="adam", in [0, 1).
+        tau: square root of the initial second moment V, above 0.
+        eps: constant added to the square root of the second moment V, at least 0.
         server_rate: the server's learning rate, above 0.
-        precond: "lagged" as above; "server", not with "sgdm": x <- x - server_rate eta M / (sqrt(V)
-            + eps) with the new M and V, so that one local step is Adam or Adagrad without bias
+        precond: where the preconditioner is applied. "lagged" uses the previous round's V in the
+            local steps. "server" (not with "sgdm") sets x <- x - server_rate eta M / (sqrt(V) +
+            eps) with the new M and V, so that one local step equals Adam or Adagrad without bias
             correction.
-        full_batch_from: the first round of the end; None for the last tenth of the run.
-        weighting: "uniform" for p_i = 1 / |S|, or "examples".
+        full_batch_from: first round of the final phase, in which each client takes one full-batch
+            step; None uses the last tenth of the run.
+        weighting: client weights p_i: "uniform", or "examples" for weights proportional to the
+            clients' numbers of examples.
 
     Raises:
         ValueError: for other values; by the run, if clients do not descend by SGD without momentum.

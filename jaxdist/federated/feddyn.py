@@ -8,7 +8,7 @@ from jaxdist.federated.fields import check_weighting
 
 
 def feddyn(*, alpha: float = 0.1, weighting: Weighting = "uniform") -> Algorithm:
-    r"""Dynamic regularisation: clients' optima become those of all.
+    r"""FedDyn: dynamic regularisation aligns each client's optimum with the global optimum.
 
     Client: descends L_i(y) - <g_i, y> + alpha / 2 \|\|y - x\|\|^2 from y = x;
     g_i <- g_i - alpha (y_i - x)
@@ -18,8 +18,9 @@ def feddyn(*, alpha: float = 0.1, weighting: Weighting = "uniform") -> Algorithm
     g and h begin at 0. At a fixed point grad F_i(x) = g_i, and the g_i add up to 0.
 
     Args:
-        alpha: strength, above 0.
-        weighting: "uniform" for p_i = 1 / |S| as in the paper, or "examples".
+        alpha: strength of the dynamic regulariser, above 0.
+        weighting: client weights p_i: "uniform" as in the paper, or "examples" for weights
+            proportional to the clients' numbers of examples.
 
     Raises:
         ValueError: for other values.

@@ -11,7 +11,7 @@ _WEIGHTINGS = ("uniform", "examples", "seconds")
 def fedhisyn(
     *, classes: int = 5, interval: float = 1.0, weighting: Weighting = "uniform"
 ) -> Algorithm:
-    r"""Hierarchical synchronous learning: rings of devices that are about equally fast.
+    r"""FedHiSyn: hierarchical synchronous learning over rings of devices with similar speeds.
 
     The devices of a round are divided by their seconds t_i into classes (k-means), and each class
     forms a ring, its fastest first. Until T = interval max_i t_i every device trains, one unit of
@@ -21,10 +21,12 @@ def fedhisyn(
     x <- sum_i p_i y_i
 
     Args:
-        classes: the most rings, from 1 to the cohort.
-        interval: the length of a round, in units of its slowest device, at least 1.
-        weighting: "uniform"; "examples" for p_i by how many examples y_i was trained on, at all
-            devices on its way; "seconds" for p_i by the mean t of the device's class.
+        classes: maximum number of speed classes, each forming a ring; from 1 to the cohort size.
+        interval: length of a round, as a multiple of the slowest device's local training time, at
+            least 1.
+        weighting: weights p_i of the uploaded models: "uniform"; "examples" by the number of
+            examples a model was trained on, over all devices it visited; "seconds" by the mean
+            local training time t of the device's class.
 
     Raises:
         ValueError: for other values; when a run begins, for more classes than the cohort has
@@ -51,15 +53,16 @@ def fedhisyn(
 
 
 def tfedavg(*, interval: float = 1.0, weighting: Weighting = "uniform") -> Algorithm:
-    r"""FedAvg by time: fast devices train on until the slowest one is through.
+    r"""Time-based FedAvg: fast devices keep training until the slowest device finishes.
 
     y_i is x after floor(T / t_i) units of device i's local steps, T = interval max_j t_j;
     x <- sum_i p_i y_i
 
     Args:
-        interval: the length of a round, in units of its slowest device, at least 1.
-        weighting: "uniform"; "examples" for p_i by how many examples y_i was trained on;
-            "seconds" for p_i by t_i.
+        interval: length of a round, as a multiple of the slowest device's local training time, at
+            least 1.
+        weighting: weights p_i of the uploaded models: "uniform"; "examples" by the number of
+            examples a model was trained on; "seconds" by the device's local training time t_i.
 
     Raises:
         ValueError: for other values; when a run begins, without a virtual clock.

@@ -34,7 +34,7 @@ def effective_steps(local, mu: float = 0.0) -> jax.Array:
 
 
 def fednova(*, mu: float = 0.0, weighting: Weighting = "examples") -> Algorithm:
-    r"""FedAvg for clients that take unequal numbers of steps: changes are normalised by them.
+    r"""FedNova: FedAvg with client updates normalised by their numbers of local steps.
 
     d_i = (x - x_i) / (eta a_i),   x <- x - eta (sum_i p_i a_i) sum_i p_i d_i
 
@@ -42,9 +42,11 @@ def fednova(*, mu: float = 0.0, weighting: Weighting = "examples") -> Algorithm:
     momentum b, (K_i - b (1 - b^K_i) / (1 - b)) / (1 - b). If all a_i are equal it is FedAvg.
 
     Args:
-        mu: strength of a proximal term mu / 2 \|\|y - x\|\|^2 in the clients' loss, at least 0;
-            with it a_i = (1 - (1 - eta mu)^K_i) / (eta mu) (from memory), and no momentum.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        mu: strength of a proximal term mu / 2 \|\|y - x\|\|^2 in the clients' loss, at least 0.
+            With it the normaliser is a_i = (1 - (1 - eta mu)^K_i) / (eta mu) (reconstructed from
+            memory), and momentum is unsupported.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values; by the run, if clients do not descend by SGD without

@@ -12,7 +12,7 @@ from jaxdist.federated.local import mean
 
 
 def fedntd(*, beta: float = 1.0, tau: float = 1.0, weighting: Weighting = "examples") -> Algorithm:
-    r"""FedAvg whose clients keep what the server's model says of the classes that are not true.
+    r"""FedNTD: FedAvg whose clients distil the server model's predictions for the not-true classes.
 
     Client i descends L_i(y) + beta tau^2 mean_e KL(q_x(e) \|\| q_y(e))
 
@@ -20,9 +20,10 @@ def fedntd(*, beta: float = 1.0, tau: float = 1.0, weighting: Weighting = "examp
     class, and q_x that of the server's model. The outputs are those of evaluation mode.
 
     Args:
-        beta: strength of the distillation, at least 0; 0 is FedAvg.
-        tau: its temperature, above 0.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        beta: weight of the distillation loss, at least 0; 0 is FedAvg.
+        tau: distillation temperature, above 0.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values; by the run, for a task without `predict`.

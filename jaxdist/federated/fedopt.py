@@ -56,7 +56,7 @@ def fedadagrad(
     init_v: InitV = "tau2",
     weighting: Weighting = "examples",
 ) -> Algorithm:
-    r"""FedAvg's clients with Adagrad at the server.
+    r"""FedAdagrad: FedAvg with Adagrad on the server.
 
     m <- b1 m + (1 - b1) d,   v <- v + d^2,   x <- x + server_rate m / (sqrt(v) + tau)
 
@@ -64,10 +64,11 @@ def fedadagrad(
 
     Args:
         server_rate: the server's learning rate, above 0.
-        b1: decay of the mean change, in [0, 1).
-        tau: what keeps steps finite, above 0.
-        init_v: the first v, "tau2" for tau^2 as in the paper, or "zero" as in Flower.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        b1: decay rate of the server's first moment estimate, in [0, 1).
+        tau: adaptivity constant added to the denominator of the server's step, above 0.
+        init_v: initial second moment v: "tau2" for tau^2 as in the paper, or "zero" as in Flower.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.
@@ -92,7 +93,7 @@ def fedadam(
     bias_correction: bool = False,
     weighting: Weighting = "examples",
 ) -> Algorithm:
-    r"""FedAvg's clients with Adam at the server.
+    r"""FedAdam: FedAvg with Adam on the server.
 
     m <- b1 m + (1 - b1) d,   v <- b2 v + (1 - b2) d^2,   x <- x + server_rate m / (sqrt(v) + tau)
 
@@ -100,13 +101,14 @@ def fedadam(
 
     Args:
         server_rate: the server's learning rate, above 0.
-        b1: decay of the mean change, in [0, 1).
-        b2: decay of the mean square, in [0, 1).
-        tau: what keeps steps finite, above 0.
-        init_v: the first v, "tau2" for tau^2 as in the paper, or "zero" as in Flower.
-        bias_correction: multiply the rate by sqrt(1 - b2^t) / (1 - b1^t) in round t = 1, 2, ..., as
-            Flower does.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        b1: decay rate of the server's first moment estimate, in [0, 1).
+        b2: decay rate of the server's second moment estimate, in [0, 1).
+        tau: adaptivity constant added to the denominator of the server's step, above 0.
+        init_v: initial second moment v: "tau2" for tau^2 as in the paper, or "zero" as in Flower.
+        bias_correction: multiply the server learning rate by sqrt(1 - b2^t) / (1 - b1^t) in round t
+            = 1, 2, ..., as Flower does.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.
@@ -142,7 +144,7 @@ def fedyogi(
     init_v: InitV = "tau2",
     weighting: Weighting = "examples",
 ) -> Algorithm:
-    r"""FedAvg's clients with Yogi at the server.
+    r"""FedYogi: FedAvg with Yogi on the server.
 
     m <- b1 m + (1 - b1) d,   v <- v - (1 - b2) d^2 sign(v - d^2),
     x <- x + server_rate m / (sqrt(v) + tau)
@@ -151,11 +153,12 @@ def fedyogi(
 
     Args:
         server_rate: the server's learning rate, above 0.
-        b1: decay of the mean change, in [0, 1).
-        b2: how slowly the mean square moves, in [0, 1).
-        tau: what keeps steps finite, above 0.
-        init_v: the first v, "tau2" for tau^2 as in the paper, or "zero" as in Flower.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        b1: decay rate of the server's first moment estimate, in [0, 1).
+        b2: Yogi's second moment coefficient, in [0, 1); larger values adapt more slowly.
+        tau: adaptivity constant added to the denominator of the server's step, above 0.
+        init_v: initial second moment v: "tau2" for tau^2 as in the paper, or "zero" as in Flower.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.
@@ -216,14 +219,15 @@ SERVERS: dict[str, Callable[..., optax.GradientTransformation]] = {
 def fedopt(
     *, server: str | optax.GradientTransformation = "sgd", weighting: Weighting = "examples"
 ) -> Algorithm:
-    """FedAvg's clients with any optimizer of optax at the server.
+    """FedOpt: FedAvg with any optax optimizer on the server.
 
     x <- x + u,   u = update(-d),   d = sum_i p_i (x_i - x)
 
     Args:
-        server: an optimizer, or text that names one with options, as "adam(rate=0.1)" or
+        server: the server optimizer, or its name with options, such as "adam(rate=0.1)" or
             "sgd(momentum=0.9)"; see `SERVERS`.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: if the text cannot be read, or for another weighting.

@@ -9,13 +9,14 @@ from jaxdist.federated.fields import check_weighting
 
 
 def fedprox(*, mu: float = 0.01, weighting: Weighting = "examples") -> Algorithm:
-    r"""FedAvg whose clients stay near the server's model.
+    r"""FedProx: FedAvg with a proximal term that keeps clients near the server's model.
 
     Client i descends L_i(y) + mu / 2 \|\|y - x\|\|^2;   x <- sum_i p_i y_i
 
     Args:
         mu: strength of the proximal term, at least 0; 0 is FedAvg.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.

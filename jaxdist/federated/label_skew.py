@@ -18,7 +18,7 @@ _DRAWS = 1000  # of dirichlet_quantity
 def shards(
     source: Source, clients: int, seed: int, *, per_client: int = 2, column: str = "label"
 ) -> list[np.ndarray]:
-    """Pathological shards: the examples in order of their class, cut into N s equal shards.
+    """Pathological non-IID split: examples are sorted by class and cut into N s equal shards.
 
     Each client has s random shards, so about s classes. Sizes of shards differ by at most one.
 
@@ -26,8 +26,8 @@ def shards(
         source: the training set.
         clients: number of clients, N.
         seed: decides who gets which shards; 0 or above.
-        per_client: shards of each client, s.
-        column: the classes.
+        per_client: shards per client, s.
+        column: the column that holds the class labels.
 
     Returns:
         N index arrays, which hold every example once.
@@ -62,7 +62,7 @@ def shards(
 def class_shards(
     source: Source, clients: int, seed: int, *, per_client: int = 2, column: str = "label"
 ) -> list[np.ndarray]:
-    """Pathological shards of one class each: every class is cut into N s / C equal shards.
+    """Pathological non-IID split: every class is cut into N s / C equal single-class shards.
 
     Each client has s random shards, so at most s classes, also where classes differ in size. Who
     gets which classes depends on N, s, C and the seed alone: the test part of a data set, divided
@@ -72,8 +72,9 @@ def class_shards(
         source: the training set.
         clients: number of clients, N.
         seed: decides every draw; 0 or above.
-        per_client: shards of each client, s; N s is a multiple of the number of classes, C.
-        column: the classes.
+        per_client: shards per client, s. For N clients, N s must be a multiple of the number of
+            classes, C.
+        column: the column that holds the class labels.
 
     Returns:
         N index arrays, which hold every example once.
@@ -144,11 +145,11 @@ def dirichlet_quantity(
         clients: number of clients, N.
         seed: decides every draw; 0 or above.
         alpha: concentration; small values give each client few classes.
-        minimum: the fewest examples of a client.
-        small: what is done about smaller clients: "redraw", up to 1,000 times, or "fill": each
-            takes random examples of the largest client, which always ends, as in the shards
-            `dirichlet` of workers.
-        column: the classes.
+        minimum: minimum examples per client.
+        small: how to handle clients below `minimum`. "redraw" resamples the partition, up to 1,000
+            times. "fill" gives them random examples from the largest client, which always
+            terminates, as in the workers' `dirichlet` shards.
+        column: the column that holds the class labels.
 
     Returns:
         N index arrays, which hold every example once.
@@ -207,11 +208,11 @@ def dirichlet_label(
         source: the training set, n examples.
         clients: number of clients, N.
         seed: decides every draw; 0 or above.
-        alpha: concentration; small values give each client few classes, but for the last ones,
-            which have what is left.
-        size: examples of each client; None is n / N, rounded down. No client has the
-            n - N size examples that are left at the end.
-        column: the classes.
+        alpha: concentration; small values give each client few classes, except the last clients,
+            which get the remaining examples.
+        size: examples per client; None divides the n examples by the N clients, rounding down. The
+            remaining n - N size examples are unused.
+        column: the column that holds the class labels.
 
     Returns:
         N index arrays of `size` examples.

@@ -10,7 +10,7 @@ from jaxdist.federated.fields import check_weighting
 
 
 def mime(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> Algorithm:
-    r"""Clients step as the server's optimizer would, with its state frozen, and without drift.
+    r"""Mime: clients step with the server's frozen optimizer state and drift-corrected gradients.
 
     c = sum_i p_i grad F_i(x), each over all examples of the client: a pass before the steps
 
@@ -22,8 +22,9 @@ def mime(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> Algo
     not change. A round is two all-reduces: the clients need c.
 
     Args:
-        server_rate: how far the server goes to the clients' mean, above 0.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        server_rate: the server's learning rate, above 0.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.
@@ -38,7 +39,7 @@ def mime(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> Algo
 
 
 def mimelite(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> Algorithm:
-    r"""Clients step as the server's optimizer would, with its state frozen.
+    r"""MimeLite: clients step with the server's frozen optimizer state, without drift correction.
 
     Client: y <- U(y, g(y), s)
 
@@ -47,8 +48,9 @@ def mimelite(*, server_rate: float = 1.0, weighting: Weighting = "examples") -> 
     where U is a step of the clients' optimizer and V what becomes of its state.
 
     Args:
-        server_rate: how far the server goes to the clients' mean, above 0.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        server_rate: the server's learning rate, above 0.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values.

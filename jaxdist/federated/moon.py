@@ -14,7 +14,7 @@ _TINY = 1e-12  # of squared lengths, so that a feature of zeros has a gradient
 
 
 def moon(*, mu: float = 1.0, tau: float = 0.5, weighting: Weighting = "examples") -> Algorithm:
-    r"""FedAvg whose clients keep their features near the server's, and away from their last ones.
+    r"""MOON: a contrastive loss pulls client features to the server's, away from their last ones.
 
     Client i descends L_i(y) + mu mean_e l_e(y),
 
@@ -24,9 +24,10 @@ def moon(*, mu: float = 1.0, tau: float = 0.5, weighting: Weighting = "examples"
     and in the client's model at the end of its last round (before its first, the initial model).
 
     Args:
-        mu: strength of the contrast, at least 0; 0 is FedAvg.
-        tau: its temperature, above 0.
-        weighting: "examples" for p_i in proportion to the client's examples, or "uniform".
+        mu: weight of the contrastive loss, at least 0; 0 is FedAvg.
+        tau: temperature of the contrastive loss, above 0.
+        weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
+            of examples, or "uniform".
 
     Raises:
         ValueError: for other values; by the run, if the model has no layers by name.

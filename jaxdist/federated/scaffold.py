@@ -14,7 +14,7 @@ from jaxdist.federated.fields import check_weighting
 def scaffold(
     *, option: Literal[1, 2] = 2, server_rate: float = 1.0, weighting: Weighting = "uniform"
 ) -> Algorithm:
-    r"""Steps corrected by control variates, against the drift of unequal clients.
+    r"""SCAFFOLD: control variates correct the local steps for client drift on non-IID data.
 
     Client: y <- y - eta (g - c_i + c) from y = x, K steps; then
 
@@ -27,9 +27,11 @@ def scaffold(
     unstable where rates are large; in a round of rate 0 it keeps c_i.
 
     Args:
-        option: 1 or 2, see above.
+        option: how a client updates its control variate: 1 computes its full gradient at the
+            server's model; 2 derives it from the local update.
         server_rate: the server's learning rate, above 0.
-        weighting: "uniform" for p_i = 1 / |S|, or "examples".
+        weighting: client weights p_i: "uniform", or "examples" for weights proportional to the
+            clients' numbers of examples.
 
     Raises:
         ValueError: for other values; for option 2, by the run, if clients do not descend by SGD

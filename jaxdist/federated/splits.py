@@ -7,7 +7,7 @@ from jaxdist.data import Source, division, read_column
 
 
 def iid(source: Source, clients: int, seed: int) -> list[np.ndarray]:
-    """Equal random parts: a permutation of the examples cut into N parts.
+    """IID clients: the shuffled examples are split equally among the N clients.
 
     Args:
         source: the training set.
@@ -33,7 +33,7 @@ def iid(source: Source, clients: int, seed: int) -> list[np.ndarray]:
 def quantity(
     source: Source, clients: int, seed: int, *, beta: float = 0.5, minimum: int = 1
 ) -> list[np.ndarray]:
-    """Quantity skew: random examples, in numbers that are Dirichlet distributed.
+    """Quantity skew: clients get random examples, and their sizes are Dirichlet distributed.
 
     n_i = minimum + (n - N minimum) q_i, rounded so that the n_i sum to n, q ~ Dirichlet(beta 1_N)
 
@@ -42,7 +42,7 @@ def quantity(
         clients: number of clients, N.
         seed: decides every draw; 0 or above.
         beta: concentration; small values give a few clients nearly everything.
-        minimum: the fewest examples of a client.
+        minimum: minimum examples per client.
 
     Returns:
         N index arrays.
@@ -68,7 +68,7 @@ def quantity(
 def lognormal(
     source: Source, clients: int, seed: int, *, sigma: float = 1.0, minimum: int = 1
 ) -> list[np.ndarray]:
-    """Quantity skew: random examples, in numbers that are log-normally distributed.
+    """Quantity skew: clients get random examples, and their sizes are log-normally distributed.
 
     n_i = minimum + (n - N minimum) q_i, rounded so that the n_i sum to n, with
     q_i = exp(sigma z_i) / sum_j exp(sigma z_j) and z_i normal
@@ -77,8 +77,8 @@ def lognormal(
         source: the training set, n examples.
         clients: number of clients, N.
         seed: decides every draw; 0 or above.
-        sigma: deviation of the sizes' logarithms, from 0, where all are equal.
-        minimum: the fewest examples of a client.
+        sigma: standard deviation of the log of the client sizes, at least 0; 0 gives equal sizes.
+        minimum: minimum examples per client.
 
     Returns:
         N index arrays.
@@ -107,7 +107,7 @@ def lognormal(
 def feature(
     source: Source, clients: int, seed: int, *, column: str, mixing: float = 0.0
 ) -> list[np.ndarray]:
-    """Feature skew by a column: each client has the examples of a range of its values.
+    """Feature skew: each client gets the examples in one range of a column's values.
 
     The examples in order of the column, of which a share `mixing`, chosen at random, change places
     among themselves, are cut into N equal parts: client 0 has the smallest values.
@@ -116,8 +116,9 @@ def feature(
         source: the training set.
         clients: number of clients, N.
         seed: decides which examples change places, and how; 0 or above.
-        column: what the examples are ordered by, as "x/0": see `jaxdist.data.read_column`.
-        mixing: share of the examples that change places, in [0, 1]; 1 is as `iid`.
+        column: the column to sort the examples by, such as "x/0"; see `jaxdist.data.read_column`.
+        mixing: fraction of the examples that are shuffled after sorting, in [0, 1]; 1 is equivalent
+            to `iid`.
 
     Returns:
         N index arrays whose sizes differ by at most one.
@@ -148,15 +149,15 @@ def feature(
 def natural(
     source: Source, clients: int, seed: int, *, column: str = "client", minimum: int = 1
 ) -> list[np.ndarray]:
-    """Natural clients: each value of a column is a client, in order of the values.
+    """Natural partition: one client for each distinct value of a column, in sorted order.
 
     Args:
         source: the training set.
         clients: number of clients, N: as many as the column has values, or 0, which means that.
         seed: decides nothing.
-        column: whose each example is, as "client" in `jaxdist.data.leaf`, or any other column: see
-            `jaxdist.data.read_column`.
-        minimum: clients with fewer examples are left out, and their examples with them.
+        column: the column that identifies each example's client, such as "client" in
+            `jaxdist.data.leaf`; see `jaxdist.data.read_column`.
+        minimum: clients with fewer examples than this are dropped, together with their examples.
 
     Returns:
         N index arrays.
