@@ -156,7 +156,7 @@ def entropy_value_and_grad(
     noise_std: float = 1e-4,
     has_aux: bool = False,
 ) -> base.Oracle:
-    """Entropy-SGD as an oracle: the gradient of the local entropy of one batch's loss.
+    """Entropy-SGD as a gradient estimator: the gradient of the local entropy of one batch's loss.
 
     g = gamma_t (x - z), with z the running mean of the chain of `entropy_sgd`
 
@@ -164,11 +164,11 @@ def entropy_value_and_grad(
 
     Args:
         loss: `loss(params, batch, key)`.
-        num_steps: L, gradients in a step.
-        inner_lr: step size of the chain.
-        gamma: the pull back to x at the start, at most 2.38.
-        scoping: its growth per step.
-        noise_std: the chain's temperature.
+        num_steps: number of inner Langevin steps, L; each costs one gradient.
+        inner_lr: step size of the inner Langevin chain.
+        gamma: initial strength of the chain's pull back to the current parameters, at most 2.38.
+        scoping: relative growth of `gamma` per step.
+        noise_std: scale of the Langevin chain's thermal noise.
         has_aux: whether the loss returns `(scalar, aux)`.
 
     Returns:

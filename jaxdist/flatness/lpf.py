@@ -38,23 +38,25 @@ def lpf_value_and_grad(
 
     Args:
         loss: `loss(params, batch, key)`, the mean over the batch's examples.
-        gamma: the size of the noise, or a schedule of the step.
-        num_samples: M, which must divide the batch where it is split.
-        split_batch: whether every sample has a part of the batch; otherwise all of it, M times the
-            cost.
-        scale: what the deviation of an entry is in proportion to: "std", "std_norm", "var",
-            "elementwise" or "isotropic" (the formulas are in `deviation`).
-        filter_axis: the axes that number a leaf's filters, an integer, "flax" (the last, with
-            exceptions for embeddings and attention), or a function of the leaf's path.
-        antithetic: whether samples come in pairs, of tau and -tau.
-        bn: which aux is returned, for the statistics of BatchNorm: "mean", the mean over the
-            samples (of what is no float, the last); "last", that of the last sample; "clean", that
-            of one more forward pass of the whole batch at theta itself. In the first two,
-            statistics are of the parts of the batch at perturbed weights. The official code updates
-            running statistics M times a step.
-        loop: "scan" compiles one sample, in a loop; "unroll" all of them, without one; "vmap" runs
-            all at once, with M copies of the parameters. None is "scan"; on CPU, where the gradient
-            of a convolution is many times slower in a loop, "unroll" up to M = 16.
+        gamma: magnitude of the parameter noise, or a schedule (a function of the step).
+        num_samples: number of noise samples per step, M; with `split_batch` it must divide the
+            batch size.
+        split_batch: give each noise sample its own part of the batch. Otherwise each uses the whole
+            batch, at M times the cost.
+        scale: how the noise's standard deviation scales with the parameters: "std", "std_norm",
+            "var", "elementwise" or "isotropic" (see `deviation` for the formulas).
+        filter_axis: the axes that index each parameter array's filters: an integer, "flax" (the
+            last axis, except in embeddings and attention), or a function of the array's path.
+        antithetic: draw the noise in antithetic pairs, tau and -tau.
+        bn: which aux output, and so which BatchNorm statistics, to return. "mean" averages over the
+            samples (non-float values come from the last); "last" takes the last sample's; "clean"
+            runs one more forward pass on the whole batch without noise. "mean" and "last" see parts
+            of the batch at perturbed weights. The official code updates running statistics M times
+            a step.
+        loop: how samples are evaluated. "scan" compiles one sample in a loop; "unroll" compiles all
+            of them; "vmap" runs all at once, with M copies of the parameters. None selects "scan",
+            but "unroll" on CPU up to M = 16, because convolution gradients in a loop are many times
+            slower there.
         has_aux: whether the loss returns `(scalar, aux)`.
 
     Returns:

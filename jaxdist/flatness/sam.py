@@ -17,7 +17,7 @@ TINY = 1e-12
 def sam_value_and_grad(
     loss: Loss, *, rho: float | optax.Schedule = 0.05, has_aux: bool = False
 ) -> Oracle:
-    """SAM: the gradient one ascent step of length rho away.
+    """Sharpness-aware minimisation (SAM): the gradient after an ascent step of length rho.
 
     g = grad l(theta + rho h / (||h||_2 + 1e-12); B),  h = grad l(theta; B)
 
@@ -26,7 +26,7 @@ def sam_value_and_grad(
 
     Args:
         loss: `loss(params, batch, key)`.
-        rho: the radius, or a schedule of the step.
+        rho: neighbourhood radius, or a schedule (a function of the step).
         has_aux: whether the loss returns `(scalar, aux)`; aux is that of the first pass, at theta,
             so that the second leaves no trace in BatchNorm.
 
@@ -62,15 +62,16 @@ def asam_value_and_grad(
     eta: float = 0.01,
     has_aux: bool = False,
 ) -> Oracle:
-    """ASAM: SAM in a neighbourhood that scales with every weight.
+    """Adaptive SAM (ASAM): the neighbourhood scales with the magnitude of each weight.
 
     g = grad l(theta + rho T^2 h / (||T h||_2 + 1e-12); B),  T = diag(|theta| + eta),
     h = grad l(theta; B)
 
     Args:
         loss: `loss(params, batch, key)`.
-        rho: the radius, or a schedule of the step.
-        eta: what keeps zero weights moving, at least 0.
+        rho: neighbourhood radius, or a schedule (a function of the step).
+        eta: offset added to each weight's magnitude, so that zero weights are perturbed too; at
+            least 0.
         has_aux: whether the loss returns `(scalar, aux)`; aux is that of the first pass, at theta,
             so that the second leaves no trace in BatchNorm.
 

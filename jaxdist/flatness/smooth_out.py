@@ -12,13 +12,13 @@ from jaxdist.flatness.base import NOISE, Loss, Oracle
 def smooth_out_value_and_grad(
     loss: Loss, *, amplitude: float | optax.Schedule = 0.009, has_aux: bool = False
 ) -> Oracle:
-    """SmoothOut: the gradient at weights moved by uniform noise, scaled by the norm of each leaf.
+    """SmoothOut: the gradient at weights perturbed by uniform noise, scaled by each array's norm.
 
     g = grad l(theta + u ||theta_leaf||_2; B),  u_j ~ Uniform(-a, a)
 
     Args:
         loss: `loss(params, batch, key)`.
-        amplitude: a, or a schedule of the step.
+        amplitude: half-width a of the uniform noise, or a schedule (a function of the step).
         has_aux: whether the loss returns `(scalar, aux)`; aux is that of the perturbed pass.
 
     Returns:
