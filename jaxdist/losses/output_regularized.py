@@ -36,7 +36,7 @@ def cross_entropy(logits: jax.Array, labels: jax.Array) -> jax.Array:
 
 
 def output_regularized(*, coef: float = 0.1, kind: Kind = "label_smoothing") -> Loss:
-    """The mean of `output_regularized_cross_entropy`.
+    """Mean cross-entropy with an output penalty; see `output_regularized_cross_entropy`.
 
     Args:
         coef: weight of the penalty, at least 0; 0 gives the cross-entropy. The default is ours.
