@@ -48,7 +48,8 @@ def lenet5(input_shape: tuple[int, ...], num_classes: int, *, field: int = 32) -
     Args:
         input_shape: (height, width, channels) of one image.
         num_classes: number of classes, at least 2.
-        field: side in pixels of the field that smaller images are centred in; 16 suits 8x8 digits.
+        field: side length in pixels to which smaller images are padded, centred; 16 suits 8x8
+            digits.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, num_classes].
@@ -110,7 +111,7 @@ def cnn(
     pooling: Literal["max", "mean"] = "max",
     dropout: float = 0.0,
 ) -> Model:
-    """The CNN of two convolutions that MNIST examples use, He normal initialisation.
+    """The two-convolution CNN of the usual MNIST examples, with He normal initialisation.
 
     conv 3x3x32, ReLU, pool 2, conv 3x3x64, ReLU, pool 2, dense 128, ReLU, dense num_classes; the
     convolutions are padded: 421,642 parameters on 28x28x1 with 10 classes.
@@ -120,10 +121,11 @@ def cnn(
         num_classes: number of classes, at least 2.
         features: channels of the first and of the second convolution.
         hidden: units of the dense hidden layer.
-        activation: "relu", or "softplus", which has derivatives of every order.
-        sharpness: s of the softplus, ln(1 + exp(s x)) / s, above 0; the ReLU is its limit.
-        pooling: "max" or "mean" of windows of 2 x 2. The parameters are the same with all three, so
-            a network that was trained smooth can be judged with the ReLU.
+        activation: "relu", or "softplus", which is infinitely differentiable.
+        sharpness: s in the softplus ln(1 + exp(s x)) / s, above 0; a large s approaches ReLU.
+        pooling: "max" or "mean" pooling over 2 x 2 windows. Activation, sharpness and pooling do
+            not change the parameters, so a network trained with smooth ones can be evaluated with
+            ReLU.
         dropout: probability of dropping a unit of the hidden layer in training, in [0, 1).
 
     Returns:

@@ -46,7 +46,7 @@ def mlp(
         num_classes: number of outputs, at least 1.
         widths: units of each hidden layer; empty makes it logistic regression.
         dropout: probability of dropping a hidden unit in training, in [0, 1).
-        bias: whether layers have biases, the last one too.
+        bias: whether the layers, including the last, have biases.
 
     Returns:
         The `Model`: x [B, *input_shape] to logits [B, num_classes].

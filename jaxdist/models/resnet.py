@@ -133,8 +133,10 @@ def resnet20(
         input_shape: (height, width, channels) of one image.
         num_classes: number of classes, at least 2.
         width: channels of the first stage; the next ones have twice and four times as many.
-        shortcut: between stages, A pads new channels with zeros (the paper's choice), B projects.
-        isqrt_cov: pools by iSQRT-COV (see `ISqrtCov`) of so many channels; None: by the mean.
+        shortcut: shortcut between stages: A pads new channels with zeros (as in the paper), B
+            projects.
+        isqrt_cov: number of channels for iSQRT-COV covariance pooling (see `ISqrtCov`). None uses
+            global average pooling.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, num_classes].
@@ -171,9 +173,11 @@ def resnet18(
     Args:
         input_shape: (height, width, channels) of one image.
         num_classes: number of classes, at least 2.
-        stem: cifar is a 3x3 convolution; imagenet is 7x7 of stride 2, then max-pooling of stride 2.
+        stem: first layers: cifar is a 3x3 convolution; imagenet is a 7x7 convolution of stride 2,
+            then max-pooling of stride 2.
         width: channels of the first stage; each next stage has twice as many.
-        isqrt_cov: pools by iSQRT-COV (see `ISqrtCov`) of so many channels; None: by the mean.
+        isqrt_cov: number of channels for iSQRT-COV covariance pooling (see `ISqrtCov`). None uses
+            global average pooling.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, num_classes].
@@ -208,10 +212,11 @@ def resnet50(
     Args:
         input_shape: (height, width, channels) of one image.
         num_classes: number of classes, at least 2.
-        stem: imagenet is 7x7 of stride 2, then max-pooling of stride 2; cifar is a 3x3 convolution.
+        stem: first layers: imagenet is a 7x7 convolution of stride 2, then max-pooling of stride 2;
+            cifar is a 3x3 convolution.
         width: channels inside the first stage's blocks; each next stage has twice as many.
-        isqrt_cov: pools by iSQRT-COV (see `ISqrtCov`) of so many channels, 256 in the paper; None:
-            by the mean.
+        isqrt_cov: number of channels for iSQRT-COV covariance pooling (see `ISqrtCov`), 256 in the
+            paper. None uses global average pooling.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, num_classes].

@@ -194,19 +194,20 @@ def transformer(
     Args:
         input_shape: (T,), the number of tokens in an example.
         num_classes: size of the vocabulary, at least 2.
-        size: width, depth and heads together, by the parameters there are with GPT-2's vocabulary:
-            "tiny", "124M", "355M", "774M", "1.3B" or "1.5B" (see `SIZES`).
-        width: features of a token, a multiple of heads; None for the size's.
-        depth: number of blocks; None for the size's.
-        heads: attention heads per block; None for the size's.
-        mlp_ratio: hidden units of a block's MLP, in widths.
+        size: preset for width, depth and heads, named by its parameter count with GPT-2's
+            vocabulary: "tiny", "124M", "355M", "774M", "1.3B" or "1.5B" (see `SIZES`).
+        width: embedding dimension, a multiple of `heads`; None takes it from `size`.
+        depth: number of blocks; None takes it from `size`.
+        heads: attention heads per block; None takes it from `size`.
+        mlp_ratio: hidden size of a block's MLP, as a multiple of `width`.
         dropout: probability of dropping a value in training, in [0, 1).
-        positions: learned is a table of T positions; rotary turns queries and keys, at any length.
-        tied: whether the last layer is the transpose of the embedding.
-        remat: whether the gradient computes the activations inside a block anew, for less memory
-            and a third more operations.
-        scan: whether the blocks are one loop over stacked parameters, which compiles as one block
-            does; the parameters' tree, their first values and dropout's draws are then others.
+        positions: position encoding: learned is a table of T positions; rotary (RoPE) rotates
+            queries and keys, and works at any length.
+        tied: tie the output layer's weights to the token embedding.
+        remat: rematerialise each block's activations in the backward pass (gradient checkpointing).
+            This saves memory and costs a third more operations.
+        scan: scan over blocks with stacked parameters, so that only one block is compiled. This
+            changes the parameter tree, the initial values and the dropout masks.
         qkv_layout: the order of the attention projection's columns: "by_head" keeps each head's
             query, key and value together, which tensor parallelism needs to shard them;
             "concatenated" has all queries, then all keys, then all values, as in jaxdist 0.1.0.

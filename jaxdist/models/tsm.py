@@ -86,7 +86,7 @@ def tsm(
     shift: Literal["both", "past", "none"] = "both",
     fold: int = 8,
 ) -> Model:
-    """A small residual network for clips, with `temporal_shift` before the blocks' convolutions.
+    """A small residual video network with a temporal shift module (TSM) in each block.
 
     conv 3x3, ReLU, pool 2, then blocks relu(x + conv(relu(conv(shift(x)))) / 2), conv 1x1 to twice
     the width, ReLU, and the mean over positions and frames before the dense layer: the logits are
@@ -96,10 +96,10 @@ def tsm(
         input_shape: (frames, height, width, channels) of one clip, sides of at least 2 pixels.
         num_classes: number of classes, at least 2.
         width: channels of the blocks.
-        blocks: number of them.
-        shift: "both" shows each frame the last and the next one, "past" only the last; with "none"
-            frames are seen one by one, and their order does not count.
-        fold: the part of the channels that is shifted each way is 1 / fold.
+        blocks: number of residual blocks.
+        shift: "both" gives each frame features of the previous and the next frame, "past" only of
+            the previous one. "none" processes frames independently, ignoring their order.
+        fold: 1 / fold of the channels is shifted in each direction.
 
     Returns:
         The `Model`: x [B, T, H, W, C] to logits [B, num_classes].

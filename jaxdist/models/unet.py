@@ -33,7 +33,7 @@ def _joined(y, x):
 
 
 def unet(input_shape: tuple[int, ...], num_classes: int, *, width: int = 12) -> Model:
-    """A U-Net of three sizes, He normal, for images in which each pixel has a class.
+    """A U-Net with three resolutions and He normal initialisation, for semantic segmentation.
 
     conv w, pool, conv 2w, pool, conv 2w, up, conv 2w, up, conv w, all 3 x 3 with ReLU, then 1 x 1.
     On the way up each convolution sees the map of that size from the way down, too.
@@ -41,7 +41,7 @@ def unet(input_shape: tuple[int, ...], num_classes: int, *, width: int = 12) -> 
     Args:
         input_shape: (height, width, channels) of one image, both sides multiples of 4.
         num_classes: number of classes, at least 2.
-        width: w, the channels at full size.
+        width: channels at full resolution, w.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, H, W, num_classes].

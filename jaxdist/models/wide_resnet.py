@@ -81,9 +81,10 @@ def wide_resnet(
         input_shape: (height, width, channels) of one image.
         num_classes: number of classes, at least 2.
         depth: number of convolutions on the longest path, of the form 6 n + 4: 10, 16, 22, 28, 40.
-        width: the stages have 16, 32 and 64 times as many channels.
+        width: widening factor; the stages have 16, 32 and 64 times `width` channels.
         dropout: probability of dropping a value between a block's convolutions, in [0, 1).
-        isqrt_cov: pools by iSQRT-COV (see `ISqrtCov`) of so many channels; None: by the mean.
+        isqrt_cov: number of channels for iSQRT-COV covariance pooling (see `ISqrtCov`). None uses
+            global average pooling.
 
     Returns:
         The `Model`: x [B, H, W, C] to logits [B, num_classes].
