@@ -61,7 +61,7 @@ def autodrop(
     mean_of: Literal["parameters", "angles"] = "parameters",
     snapshot_dtype: str | type | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """AutoDrop: drops the learning rate when the angular velocity of the parameters is constant.
+    """AutoDrop: drops the learning rate when the parameters' angular velocity levels off.
 
     With x_k the parameters after the first step of epoch k, once an epoch:
 
@@ -96,16 +96,21 @@ def autodrop(
     Args:
         steps_per_epoch: steps from one snapshot to the next.
         total_steps: length of the run, for an error at once if it is too short; None for unknown.
-        rho: what a drop multiplies the learning rate by, in (0, 1].
-        theta: the first threshold in degrees, above 0.
-        theta_max: the largest threshold in degrees, at least `theta`.
-        extra_epochs: E, at least 1.
-        min_scale: the least scale, of the first learning rate, in [0, 1]. The code's floor is the
-            learning rate 1e-4, from 0.05.
-        average: whether the parameters are replaced by the average at a drop.
+        rho: factor applied to the learning rate at each drop, in (0, 1].
+        theta: initial threshold in degrees, above 0. A drop is triggered when the angular velocity
+            changes by less than this between epochs; each drop divides the threshold by `rho`.
+        theta_max: upper limit of the threshold in degrees, at least `theta`.
+        extra_epochs: E, epochs from the trigger to the drop, counting the triggering epoch; at
+            least 1.
+        min_scale: lowest learning rate as a fraction of the initial one, in [0, 1]. The authors'
+            code stops at 1e-4, starting from 0.05.
+        average: at a drop, replace the parameters with their weighted average over the last
+            `extra_epochs` epochs.
         axis: the workers' axis, None for one worker.
-        mean_of: what the workers average to decide.
-        snapshot_dtype: of position and move, as "bfloat16"; None for float32 or wider.
+        mean_of: what workers average to decide on a drop together: their "parameters", or the
+            "angles" that each measures.
+        snapshot_dtype: dtype of the stored parameters and displacement, such as "bfloat16"; None
+            uses float32 or wider.
 
     Returns:
         The transformation; `update` needs the parameters. It remembers 2 times the parameters, 3

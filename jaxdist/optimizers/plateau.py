@@ -39,7 +39,7 @@ def plateau(
     rtol: float = 1e-4,
     axis: Axis | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Drops the learning rate when the mean loss of an epoch stalls; called as `autodrop` is.
+    """Reduce on plateau: drops the learning rate when the mean epoch loss stops improving.
 
     scale <- factor scale, after `patience` epochs whose loss is not below (1 - rtol) of the least
 
@@ -49,9 +49,9 @@ def plateau(
     Args:
         steps_per_epoch: losses in a mean.
         total_steps: length of the run, for an error at once if it is too short; None for unknown.
-        factor: what a drop multiplies the learning rate by, in (0, 1).
-        patience: epochs without a gain before a drop, at least 1.
-        rtol: the least gain that counts, as a part of the loss, in (0, 1).
+        factor: factor applied to the learning rate at each drop, in (0, 1).
+        patience: epochs without improvement before a drop, at least 1.
+        rtol: smallest relative decrease of the loss that counts as an improvement, in (0, 1).
         axis: not used.
 
     Raises:
