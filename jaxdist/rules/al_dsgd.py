@@ -100,20 +100,27 @@ def al_dsgd(
 
     Args:
         axis: the workers' axis.
-        topologies: graphs that take turns, as "ring, star" (see `jaxdist.topology`).
-        leader_pull: gamma lambda_N, the pull to N, in [0, 1]; p1 in the released code.
-        degree_pull: gamma lambda_tau, the pull to T, in [0, 1]; p2.
-        leader_weight: w_N, the weight of N in the average, in [0, 1]; c1.
-        degree_weight: w_tau, the weight of T in the average, in [0, 1]; c2.
-        variant: which of the two forms above, "paper" or "released".
-        budget: the expected part of each graph's matchings that is active, in (0, 1]; below 1 they
-            are drawn, and weighted, by the method of `matcha`.
-        period: steps from one mixing to the next.
-        leader_period: mixings from one with leaders, which is the first, to the next; `iteration`
-            in the released code, which counts from the first batch of each epoch, has 40 for its
-            default, and 1 in its README's command for AL-DSGD.
-        seed: decides the draws of matchings.
-        compress: how x travels, "int8" or "bf16"; None for as it is.
+        topologies: communication graphs used in turn, such as "ring, star" (see
+            `jaxdist.topology`).
+        leader_pull: gamma lambda_N, the pull towards N, the worker with the lowest training loss in
+            the neighbourhood, in [0, 1]; p1 in the released code.
+        degree_pull: gamma lambda_tau, the pull towards T, the worker with the highest degree in the
+            neighbourhood, in [0, 1]; p2 in the released code.
+        leader_weight: w_N, the weight of the lowest-loss worker N in the average, in [0, 1]; c1 in
+            the released code.
+        degree_weight: w_tau, the weight of the highest-degree worker T in the average, in [0, 1];
+            c2 in the released code.
+        variant: "paper" applies the pulls before averaging; "released" applies them afterwards, as
+            the released code does.
+        budget: expected fraction of each graph's matchings that is active, in (0, 1]. Below 1,
+            matchings are sampled and weighted as in `matcha`.
+        period: steps between gossip rounds.
+        leader_period: use the leaders in every Nth gossip round, starting with the first. This is
+            `iteration` in the released code, which counts from the first batch of each epoch; it
+            defaults to 40 there, and is 1 in the README's command for AL-DSGD.
+        seed: random seed for sampling the matchings.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it.
 
     Raises:
         ValueError: if a coefficient is outside [0, 1], both pulls or both weights add up to more

@@ -51,7 +51,7 @@ def average_gradients(
     compress: str | Compressor | None = None,
     aggregate: str | Aggregate | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """All-reduce SGD: every worker steps with the mean gradient. Goes FIRST in the chain.
+    """Data parallel SGD: gradients are all-reduced at every step. Goes FIRST in the optax chain.
 
     g_i <- mean_j g_j
 
@@ -62,10 +62,11 @@ def average_gradients(
 
     Args:
         axis: the workers' axis.
-        compress: how gradients travel, as "int8" or "power_sgd(rank=4)" (see
-            `jaxdist.compression`); None for as they are.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
+        compress: compression of the gradients, such as "int8" or "power_sgd(rank=4)" (see
+            `jaxdist.compression`); None disables it.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
 
     Raises:
         ValueError: if the compressor or the aggregate cannot be read; in `init`, if it cannot work
@@ -107,7 +108,7 @@ def local_sgd(
     compress: str | Compressor | None = None,
     aggregate: str | Aggregate | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Local SGD: `period` steps alone, then every worker takes the mean of the parameters.
+    """Local SGD: workers take `period` local steps, then average their parameters.
 
     x_i <- mean_j x_j when (step + 1) % period == 0
 
@@ -117,11 +118,12 @@ def local_sgd(
     Args:
         axis: the workers' axis.
         period: steps from one average to the next.
-        compress: how the difference from the last mean travels, as "int8" or
-            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None for x as
-            it is. Then all workers must start from the same parameters.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
+        compress: compression of the difference from the last mean, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it. With compression, all workers must start from the same parameters.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
 
     Raises:
         ValueError: if `period` < 1, or the compressor or the aggregate cannot be read; in `init`,
@@ -160,12 +162,13 @@ def post_local_sgd(
     Args:
         axis: the workers' axis.
         period: steps between averages once local SGD has begun.
-        after: the number of steps with an average each.
-        compress: how the difference from the last mean travels, as "int8" or
-            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None for x as
-            it is. Then all workers must start from the same parameters.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
+        after: number of initial steps that each end with an average.
+        compress: compression of the difference from the last mean, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it. With compression, all workers must start from the same parameters.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
 
     Raises:
         ValueError: if `period` < 1, `after` < 0, or the compressor or the aggregate cannot be
@@ -188,15 +191,15 @@ def post_local_sgd(
 def hierarchical_sgd(
     axis: Axis, *, periods: Mapping[int, int] | None = None
 ) -> optax.GradientTransformationExtraArgs:
-    """Hierarchical local SGD: often within small groups, seldom among all.
+    """Hierarchical local SGD: averages often within small groups, and rarely across all workers.
 
     x_i <- mean of the group of size s(p) that i is in, with p the LARGEST period that divides
     step + 1, if any. Groups of size s are the workers 0..s-1, s..2s-1, ...
 
     Args:
         axis: the workers' axis.
-        periods: {period: group size}, in ascending order of both; each size divides the next, and
-            the last is the number of workers. None is for programs only, where it stands for
+        periods: {period: group size}, ascending in both; each size divides the next, and the last
+            is the number of workers. None is valid only in a run's configuration, where it means
             {4: workers of a TPU slice or host, 16: all}.
 
     Raises:

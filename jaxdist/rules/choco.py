@@ -50,7 +50,7 @@ def choco(
     copies: Literal["own", "neighbour"] = "own",
     period: int = 1,
 ) -> optax.GradientTransformationExtraArgs:
-    """CHOCO-SGD: neighbours keep copies of each other, and send compressed corrections of them.
+    """CHOCO-SGD: neighbours keep estimates of each other's parameters and send compressed updates.
 
     own:       q_i = C(x_i - xhat_i);  xhat_i <- xhat_i + q_i
                x_i <- x_i + consensus_step sum_j W_ij (xhat_j - xhat_i)
@@ -66,14 +66,16 @@ def choco(
 
     Args:
         axis: the workers' axis.
-        topology: the graph, as "ring" or "torus(rows=2)" (see `jaxdist.topology`); graphs that take
-            turns need copies="neighbour".
-        compress: C, any compressor, as "top_k(fraction=0.01)" or "sign".
-        consensus_step: the step towards the neighbours' copies, in (0, 1]; small for strong
-            compression.
-        copies: "own" or "neighbour"; the latter needs the graph itself for `topology`, as
-            `topology.make("ring", 8)` gives it, because the state's size depends on it.
-        period: steps from one mixing to the next.
+        topology: communication graph, such as "ring" or "torus(rows=2)" (see `jaxdist.topology`).
+            Several graphs used in turn require copies="neighbour".
+        compress: the compressor C for messages; any is supported, such as "top_k(fraction=0.01)" or
+            "sign".
+        consensus_step: step size towards the neighbours' estimates, in (0, 1]; strong compression
+            needs a small value.
+        copies: "own" keeps one estimate per worker; "neighbour" keeps a pair per edge. "neighbour"
+            needs a graph object as `topology`, such as `topology.make("ring", 8)`, because the
+            state's size depends on the graph.
+        period: steps between gossip rounds.
 
     Raises:
         ValueError: if `period` < 1, `consensus_step` is outside (0, 1], `copies` is neither, graphs

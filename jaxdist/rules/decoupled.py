@@ -45,7 +45,7 @@ def decoupled(
     momentum: float = 0.9,
     outer: optax.GradientTransformation | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Decoupled DiLoCo: an outer step over the workers that have arrived. RECONSTRUCTED.
+    """Decoupled DiLoCo: each outer step merges only the workers that have arrived. RECONSTRUCTED.
 
     Every period, over the workers i in A that have arrived and are finite, if they are a quorum:
         w_i = (tokens_i n_i)^2 / n_i;  D = sum_i w_i (theta - x_i) / sum_i w_i
@@ -61,14 +61,14 @@ def decoupled(
     Args:
         axis: the workers' axis.
         period: steps from one sync to the next.
-        arrived: rows, one for each sync, that say of each worker whether it has arrived; after the
-            last row comes the first again. None: all, always.
-        quorum: the least number of workers that are merged.
-        tokens: of each worker, what it learns from in a local step; only their ratios matter. None:
+        arrived: arrival schedule, repeated cyclically: one row per sync, saying for each worker
+            whether it has arrived. None means that all workers always arrive.
+        quorum: minimum number of arrived workers needed for an outer step.
+        tokens: tokens that each worker processes per local step; only the ratios matter. None means
             the same for all.
         outer_lr: the outer learning rate, above 0.
         momentum: the outer Nesterov momentum, in [0, 1].
-        outer: any optax optimizer, in place of `outer_lr` and `momentum`, which are not given then.
+        outer: an optax optimizer for the outer step; omit `outer_lr` and `momentum` with it.
 
     Raises:
         ValueError: if `period` or `quorum` is below 1, `outer_lr` or one of `tokens` not above 0,

@@ -49,7 +49,7 @@ def lasgd(
     mix: float = 0.5,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """LASGD: local SGD whose averages arrive late. RECONSTRUCTED, in a deterministic form.
+    """LASGD: local SGD with a delayed all-reduce. RECONSTRUCTED, in a deterministic form.
 
     At a launch:          s_i = x_i;  sbar = mean_j s_j
     `delay` steps later:  delta: x_i <- x_i + sbar - s_i;  mix: x_i <- mix x_i + (1 - mix) sbar
@@ -64,15 +64,17 @@ def lasgd(
 
     Args:
         axis: the workers' axis.
-        period: steps from one launch to the next.
-        delay: steps from a launch to its application, from 0 to `period`; or rows, one for each
-            launch, of a number from 1 to `period` for each worker. After the last row comes the
-            first again.
-        max_delay: the largest delay that is allowed, at most `period`; None for `period`.
-        apply: "delta" (add sbar - s_i) or "mix" (average with sbar).
-        mix: the part of its own parameters that a worker keeps, in [0, 1]; only for "mix".
-        compress: how the snapshot's difference from the last mean travels, as "int8" (see
-            `jaxdist.compression`); None for the snapshot as it is. Then all workers must start from
+        period: steps between launches of the all-reduce.
+        delay: steps between launching an all-reduce and applying it, from 0 to `period`. Or a
+            schedule, repeated cyclically: one row per launch, with a delay from 1 to `period` for
+            each worker.
+        max_delay: upper limit on the delays, at most `period`; None uses `period`.
+        apply: how the delayed mean sbar is applied: "delta" adds its difference from the worker's
+            snapshot, sbar - s_i; "mix" averages the parameters with it.
+        mix: fraction of its own parameters that a worker keeps, in [0, 1]; used only with
+            apply="mix".
+        compress: compression of the snapshot's difference from the last mean, such as "int8" (see
+            `jaxdist.compression`); None disables it. With compression, all workers must start from
             the same parameters.
 
     Raises:
@@ -105,7 +107,7 @@ def lasgd(
 def cocod(
     axis: Axis, *, period: int = 8, compress: str | Compressor | None = None
 ) -> optax.GradientTransformationExtraArgs:
-    """CoCoD-SGD: local SGD whose averages arrive a period late.
+    """CoCoD-SGD: local SGD whose all-reduce is applied one period later, overlapping computation.
 
     Every period: x_i <- sbar + (x_i - s_i);  s_i = x_i;  sbar = mean_j s_j, ready the next time
 
@@ -114,8 +116,8 @@ def cocod(
     Args:
         axis: the workers' axis.
         period: steps from one average to the next.
-        compress: how the snapshot's difference from the last mean travels, as "int8" (see
-            `jaxdist.compression`); None for the snapshot as it is. Then all workers must start from
+        compress: compression of the snapshot's difference from the last mean, such as "int8" (see
+            `jaxdist.compression`); None disables it. With compression, all workers must start from
             the same parameters.
 
     Raises:
@@ -149,13 +151,13 @@ def dasgd(
 
     Args:
         axis: the workers' axis.
-        period: steps from one snapshot to the next.
-        delay: steps from a snapshot to its application, from 0 to `period`; or rows, one for each
-            snapshot, of a number from 1 to `period` for each worker. After the last row comes the
-            first again.
-        mix: xi, the part of its own parameters that a worker keeps, in [0, 1].
-        compress: how the snapshot's difference from the last mean travels, as "int8" (see
-            `jaxdist.compression`); None for the snapshot as it is. Then all workers must start from
+        period: steps between the parameter snapshots that are averaged.
+        delay: steps between taking a snapshot and applying the average, from 0 to `period`. Or a
+            schedule, repeated cyclically: one row per snapshot, with a delay from 1 to `period` for
+            each worker.
+        mix: xi, the fraction of its own parameters that a worker keeps, in [0, 1].
+        compress: compression of the snapshot's difference from the last mean, such as "int8" (see
+            `jaxdist.compression`); None disables it. With compression, all workers must start from
             the same parameters.
 
     Raises:

@@ -56,7 +56,7 @@ def easgd(
     aggregate: str | Aggregate | None = None,
     shard_state: int | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Elastic averaging SGD: workers and a centre pull at each other.
+    """Elastic averaging SGD: the workers and a centre variable are pulled towards each other.
 
     At a sync, both from the values before it:
     x_i <- x_i - alpha (x_i - c);  c <- c + alpha sum_i (x_i - c)
@@ -67,16 +67,18 @@ def easgd(
     Args:
         axis: the workers' axis.
         period: steps from one sync to the next.
-        alpha: the elastic strength; None for the authors' 0.9 / W.
-        compress: how alpha (x_i - c) travels, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`), with error feedback; None for as it is. What is left out comes
-            late: a compressor that leaves out much needs a small alpha.
-        aggregate: what the centre takes for the mean of the x_i - c, as "median" or "krum(bad=2)"
-            (see `jaxdist.robust`); None for the mean. Not together with `compress`.
-        shard_state: W, the number of workers, for a centre that is split over them: each holds a
-            W-th of all leaves of which W divides an axis other than the longest. In place of the
-            all-reduce are an all-gather and a reduce-scatter, of the same bytes. None for all of it
-            on each. Not together with `compress` and `aggregate`.
+        alpha: strength of the elastic pull; None uses the authors' 0.9 / W for W workers.
+        compress: compression of the elastic update alpha (x_i - c), such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it. Error feedback delays what is dropped, so aggressive compression needs a small
+            alpha.
+        aggregate: Byzantine-robust aggregator of the workers' differences from the centre, x_i - c,
+            such as "median" or "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be
+            combined with `compress`.
+        shard_state: set to the number of workers, W, to shard the centre across them; None
+            replicates it. An array is sharded if W divides one of its axes other than the longest.
+            An all-gather and a reduce-scatter replace the all-reduce, sending the same bytes.
+            Cannot be combined with `compress` or `aggregate`.
 
     Raises:
         ValueError: if `period` < 1, `alpha` is outside [0, 1], `shard_state` is together with
@@ -133,13 +135,15 @@ def eamsgd(
     Args:
         axis: the workers' axis.
         period: steps from one sync to the next.
-        alpha: the elastic strength; None for 0.9 / W.
-        momentum: the velocity's decay, in [0, 1].
-        compress: how alpha (x_i - c) travels, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`), with error feedback; None for as it is. What is left out comes
-            late: a compressor that leaves out much needs a small alpha.
-        aggregate: what the centre takes for the mean of the x_i - c, as "median" or "krum(bad=2)"
-            (see `jaxdist.robust`); None for the mean. Not together with `compress`.
+        alpha: strength of the elastic pull; None uses 0.9 / W for W workers.
+        momentum: Nesterov momentum coefficient, in [0, 1].
+        compress: compression of the elastic update alpha (x_i - c), such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it. Error feedback delays what is dropped, so aggressive compression needs a small
+            alpha.
+        aggregate: Byzantine-robust aggregator of the workers' differences from the centre, x_i - c,
+            such as "median" or "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be
+            combined with `compress`.
 
     Raises:
         ValueError: if `period` < 1, `alpha` or `momentum` is outside [0, 1] or the compressor

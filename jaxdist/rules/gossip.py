@@ -49,13 +49,13 @@ def dpsgd(
 
     Args:
         axis: the workers' axis.
-        topology: the graph, as "ring" or "torus(rows=2)" (see `jaxdist.topology`), or graphs that
-            take turns.
-        order: "atc" (adapt, then combine: mix x after the local step) or "cta" (combine, then
-            adapt: mix x before it).
-        period: steps from one mixing to the next.
-        compress: how x travels, "int8" or "bf16"; None for as it is. For sparse messages see
-            `choco`.
+        topology: communication graph, such as "ring" or "torus(rows=2)" (see `jaxdist.topology`),
+            or several graphs used in turn.
+        order: "atc" (adapt then combine) averages with neighbours after the local step; "cta"
+            (combine then adapt) averages before it.
+        period: steps between gossip rounds.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it. For sparse messages see `choco`.
 
     Raises:
         ValueError: if `period` < 1, `order` is neither, or the topology cannot be read; in
@@ -89,7 +89,7 @@ def one_peer_exponential(
     period: int = 1,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Gossip with one peer a step, at distances 1, 2, 4, ...: d numbers sent.
+    """Gossip with one peer per step, at distances 1, 2, 4, ...; each worker sends one model.
 
     x_i <- (x_i + x_j) / 2, j = i - 2^(s mod K) (mod W), K = ceil(log2 W), at mixing s
 
@@ -97,10 +97,11 @@ def one_peer_exponential(
 
     Args:
         axis: the workers' axis.
-        order: "atc" (adapt, then combine: mix x after the local step) or "cta" (combine, then
-            adapt: mix x before it).
-        period: steps from one mixing to the next.
-        compress: how x travels, "int8" or "bf16"; None for as it is.
+        order: "atc" (adapt then combine) averages with neighbours after the local step; "cta"
+            (combine then adapt) averages before it.
+        period: steps between gossip rounds.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it.
 
     Raises:
         ValueError: if `period` < 1 or `order` is neither.
@@ -131,7 +132,7 @@ def ad_psgd(
     compress: str | Compressor | None = None,
     pairing: Literal["xor", "circle"] = "xor",
 ) -> optax.GradientTransformationExtraArgs:
-    """The random pairs of AD-PSGD as a deterministic schedule: d numbers sent.
+    """AD-PSGD's random pairwise averaging on a deterministic schedule; each worker sends one model.
 
     x_i <- (x_i + x_j) / 2 + u_i, the pairs {i, j} drawn anew at each mixing
 
@@ -142,8 +143,9 @@ def ad_psgd(
     Args:
         axis: the workers' axis.
         period: steps from one averaging to the next.
-        seed: decides the pairs.
-        compress: how x travels, "int8" or "bf16"; None for as it is.
+        seed: random seed for pairing the workers.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it.
         pairing: how workers are paired when their number is a power of two: "xor" (i with i xor r,
             which sends less between TPU slices) or "circle" (round robin, as in jaxdist 0.1.0).
 
@@ -180,7 +182,7 @@ def gossip_pga(
     order: Literal["atc", "cta"] = "atc",
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Gossip with a periodic global average: D-PSGD, and now and then the exact mean of all.
+    """Gossip-PGA: decentralised SGD with a periodic global average over all workers.
 
     x_i <- mean_j (x_j + u_j) when (step + 1) % global_period == 0, else the mixing of `dpsgd`
 
@@ -188,13 +190,13 @@ def gossip_pga(
 
     Args:
         axis: the workers' axis.
-        topology: the graph, as "ring" or "torus(rows=2)" (see `jaxdist.topology`), or graphs that
-            take turns, over all steps.
+        topology: communication graph, such as "ring" or "torus(rows=2)" (see `jaxdist.topology`),
+            or several graphs used in turn; steps with a global average also take a turn.
         global_period: steps from one global average to the next.
-        order: "atc" (adapt, then combine: mix x after the local step) or "cta" (combine, then
-            adapt: mix x before it).
-        compress: how x travels, "int8" or "bf16", and at a global average the difference from the
-            last one; None for x as it is.
+        order: "atc" (adapt then combine) averages with neighbours after the local step; "cta"
+            (combine then adapt) averages before it.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16". A global
+            average compresses the difference from the previous one. None disables compression.
 
     Raises:
         ValueError: if `global_period` < 1, `order` is neither, or the topology cannot be read; in

@@ -71,18 +71,22 @@ def mgrawa(
     Args:
         axis: the workers' axis.
         period: tau, steps from one sync to the next.
-        strength: lambda, the pull at a sync, in [0, 1].
-        prox: mu, the pull to the last centre, spread over the steps of a period, in [0, 1].
-        norm: "sum_of_leaf_norms" (the released code's) or "l2" (of the whole gradient).
-        norm_source: of which gradient the norms are: "training", the local steps', or "probe", that
-            of a batch of the whole training set at each sync.
-        decay: of the running mean, in [0, 1); None for 0.85 (training) or 0.9 ** 8 (probe).
-        layer_axis: for scanned layers: the axis along which a leaf stacks layers, each of which
-            then has a norm of its own; a function of the leaf's path ("layers/kernel") that gives
-            one or None; or None.
-        compress: how x - C travels, C the last centre, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`); None for x as it is. Then all workers must start from the same
-            parameters.
+        strength: lambda, the strength of the pull towards the weighted mean (the centre) at a sync,
+            in [0, 1].
+        prox: mu, the strength of the proximal pull towards the last centre, spread over the steps
+            of a period, in [0, 1].
+        norm: gradient norm used for the weights: "sum_of_leaf_norms" (as in the released code) or
+            "l2" (of the whole gradient).
+        norm_source: which gradients give the norms: "training" uses those of the local steps;
+            "probe" uses a batch from the whole training set at each sync.
+        decay: decay of the running mean of gradient norms, in [0, 1); None uses 0.85 for "training"
+            and 0.9 ** 8 for "probe".
+        layer_axis: for scanned layers, the axis along which arrays stack layers, so that each layer
+            has its own norm. An integer, None, or a function from an array's path ("layers/kernel")
+            to either.
+        compress: compression of the difference from the last centre, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
+            all workers must start from the same parameters.
 
     Raises:
         ValueError: if `period` < 1, `strength` or `prox` is outside [0, 1], `decay` outside [0, 1),
@@ -127,7 +131,7 @@ def lgrawa(
     skip_unused: bool = False,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """LGRAWA: `mgrawa` with a weight for each layer.
+    """LGRAWA: like `mgrawa`, with separate averaging weights for each layer.
 
     beta_i,l = (1 / A_i,l) / sum_j (1 / A_j,l);  C_l = sum_j beta_j,l x_j,l
 
@@ -139,19 +143,22 @@ def lgrawa(
     Args:
         axis: the workers' axis.
         period: tau, steps from one sync to the next.
-        strength: lambda, the pull at a sync, in [0, 1].
-        prox: mu, the pull to the last centre, spread over the steps of a period, in [0, 1].
-        norm_source: of which gradient the norms are: "training", the local steps', or "probe", that
-            of a batch of the whole training set at each sync.
-        decay: of the running mean, in [0, 1); None for 0.85 (training) or 0.9 ** 8 (probe).
-        layer_axis: for scanned layers: the axis along which a leaf stacks layers, each of which
-            then has a weight of its own; a function of the leaf's path ("layers/kernel") that gives
-            one or None; or None.
-        skip_unused: whether a worker has weight 0 for a layer whose norm is 0; of a layer that
-            nobody used, nobody is pulled.
-        compress: how x - C travels, C the last centre, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`); None for x as it is. Then all workers must start from the same
-            parameters.
+        strength: lambda, the strength of the pull towards the weighted mean (the centre) at a sync,
+            in [0, 1].
+        prox: mu, the strength of the proximal pull towards the last centre, spread over the steps
+            of a period, in [0, 1].
+        norm_source: which gradients give the norms: "training" uses those of the local steps;
+            "probe" uses a batch from the whole training set at each sync.
+        decay: decay of the running mean of gradient norms, in [0, 1); None uses 0.85 for "training"
+            and 0.9 ** 8 for "probe".
+        layer_axis: for scanned layers, the axis along which arrays stack layers, so that each layer
+            has its own weight. An integer, None, or a function from an array's path
+            ("layers/kernel") to either.
+        skip_unused: give a worker weight 0 for any layer whose gradient norm is 0. A layer that no
+            worker used is not pulled.
+        compress: compression of the difference from the last centre, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
+            all workers must start from the same parameters.
 
     Raises:
         ValueError: if `period` < 1, `strength` or `prox` is outside [0, 1], `decay` outside [0, 1),

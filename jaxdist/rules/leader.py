@@ -50,7 +50,7 @@ def lsgd(
     window: int = 4,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Leader SGD: workers are pulled to the one with the least training loss.
+    """Leader SGD: workers are pulled towards the worker with the lowest training loss.
 
     Every step:         x_i <- x_i + (prox / period) (leader - x_i)
                         x_i <- x_i + (local_prox / local_period) (local_leader - x_i)
@@ -70,19 +70,22 @@ def lsgd(
 
     Args:
         axis: the workers' axis.
-        period: steps between global leaders, a multiple of `local_period`.
-        strength: the pull to the global leader at a sync, in [0, 1].
-        prox: the pull to the last global leader, spread over the steps of a period, in [0, 1].
-        local_period: steps between group leaders; None for a quarter of `period`, at least 1.
-        local_strength: the pull to the group leader at a local sync, in [0, 1].
-        local_prox: the pull to the last group leader, spread over a local period, in [0, 1].
-        groups: lists of worker indices, of any sizes, that hold each worker once, as
-            `Workers.groups`; None for no local leaders, and in a program for the workers of each
-            TPU slice or host, where there are several.
-        window: how many training losses are averaged.
-        compress: how the difference from the last leader travels, as "int8" or
-            "top_k(fraction=0.01)" (see `jaxdist.compression`); None for x as it is. Then all
-            workers must start from the same parameters.
+        period: steps between choices of the global leader, a multiple of `local_period`.
+        strength: strength of the pull towards the global leader at a sync, in [0, 1].
+        prox: strength of the proximal pull towards the last global leader, spread over the steps of
+            a period, in [0, 1].
+        local_period: steps between choices of the group leaders; None uses a quarter of `period`,
+            at least 1.
+        local_strength: strength of the pull towards the group leader at a local sync, in [0, 1].
+        local_prox: strength of the proximal pull towards the last group leader, spread over a local
+            period, in [0, 1].
+        groups: lists of worker indices, of any sizes, that contain each worker once, like
+            `Workers.groups`. None means no group leaders, except in a run's configuration on
+            several TPU slices or hosts, where each forms a group.
+        window: number of recent training losses averaged to choose a leader.
+        compress: compression of the difference from the last leader, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
+            all workers must start from the same parameters.
 
     Raises:
         ValueError: if a period or the window is below 1, `period` is no multiple of `local_period`,

@@ -23,7 +23,7 @@ def matcha(
     seed: int = 0,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """MATCHA: D-PSGD that uses each matching of a graph with a probability of its own.
+    """MATCHA: decentralised SGD that activates each matching of a graph with its own probability.
 
     x_i <- x_i + a sum_{j: {i, j} in an active matching} (x_j - x_i), x after the local step
 
@@ -34,11 +34,12 @@ def matcha(
 
     Args:
         axis: the workers' axis.
-        topology: the base graph, or several that take turns; their weights are not used.
-        budget: the expected part of the matchings that is active, in (0, 1].
-        period: steps from one mixing to the next.
-        seed: decides the draws.
-        compress: how x travels, "int8" or "bf16"; None for as it is.
+        topology: base communication graph, or several used in turn; edge weights are ignored.
+        budget: communication budget: the expected fraction of active matchings, in (0, 1].
+        period: steps between gossip rounds.
+        seed: random seed for sampling the matchings.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it.
 
     Raises:
         ValueError: if `budget` is outside (0, 1], `period` < 1, or the topology cannot be read; in

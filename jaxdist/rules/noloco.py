@@ -61,10 +61,12 @@ def noloco(
         axis: the workers' axis.
         period: local steps from one sync to the next.
         outer_lr: the outer step size, above 0.
-        momentum: the decay of m, in [0, 1].
-        coupling: the pull to the pair's mean, in [0, 1]; the code read has it equal to `outer_lr`.
-        seed: decides the pairs.
-        compress: how z travels, "int8" or "bf16"; None for as it is.
+        momentum: decay of the outer momentum m, in [0, 1].
+        coupling: strength of the pull towards the pair's mean, in [0, 1]; the reference code sets
+            it equal to `outer_lr`.
+        seed: random seed for pairing the workers.
+        compress: compression of the message z sent to the partner, "int8" or "bf16"; None disables
+            it.
         pairing: how workers are paired when their number is a power of two: "xor" (i with i xor r,
             which sends less between TPU slices) or "circle" (round robin, as in jaxdist 0.1.0).
 

@@ -45,7 +45,7 @@ def diloco(
     aggregate: str | Aggregate | None = None,
     shard_state: int | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """DiLoCo: local SGD whose averages are the gradients of an outer optimizer.
+    """DiLoCo: local SGD whose averaged updates are the pseudo-gradients of an outer optimizer.
 
     Every period: D = theta - mean_i x_i;  theta <- theta + outer(D);  x_i <- theta
 
@@ -61,17 +61,19 @@ def diloco(
         period: H, local steps from one outer step to the next.
         outer_lr: the outer learning rate, above 0.
         momentum: the outer momentum, in [0, 1].
-        outer: any optax optimizer, in place of `outer_lr` and `momentum`, which are not given then;
-            `optax.sgd(1.0)` makes it local SGD.
-        compress: how theta - x_i travels, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`), with error feedback; None for as it is.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
-        shard_state: W, the number of workers, for a state that is split over them: each holds a
-            W-th of theta and m, of all leaves of which W divides an axis other than the longest.
-            In place of the all-reduce are a reduce-scatter and an all-gather, of the same bytes.
-            Then ||x_i - theta|| is that after the outer step. None for all of it on each. Not
-            together with `outer`, `compress` and `aggregate`.
+        outer: an optax optimizer for the outer step; omit `outer_lr` and `momentum` with it.
+            `optax.sgd(1.0)` gives local SGD.
+        compress: compression of the pseudo-gradient theta - x_i, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
+        shard_state: set to the number of workers, W, to shard the outer parameters theta and
+            momentum m across them; None replicates both. An array is sharded if W divides one of
+            its axes other than the longest. A reduce-scatter and an all-gather replace the
+            all-reduce, sending the same bytes, and ||x_i - theta|| is measured after the outer
+            step. Cannot be combined with `outer`, `compress` or `aggregate`.
 
     Raises:
         ValueError: if `period` < 1, `outer_lr` is not above 0, `momentum` is outside [0, 1],
@@ -112,7 +114,7 @@ def slowmo(
     aggregate: str | Aggregate | None = None,
     shard_state: int | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """SlowMo: local SGD with a slow momentum, in the form without learning rate; also BMUF.
+    """SlowMo (also BMUF): local SGD with outer momentum, not rescaled by the local learning rate.
 
     Every period: m <- momentum m + theta - mean_i x_i;  theta <- theta - outer_lr m;  x_i <- theta
 
@@ -124,17 +126,20 @@ def slowmo(
     Args:
         axis: the workers' axis.
         period: tau, local steps from one outer step to the next.
-        outer_lr: alpha, above 0.
-        momentum: beta, in [0, 1]; the code read has 0.2 for 4 nodes, 0.5 for 8, 0.6 for 16.
-        compress: how theta - x_i travels, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`), with error feedback; None for as it is.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
-        shard_state: W, the number of workers, for a state that is split over them: each holds a
-            W-th of theta and m, of all leaves of which W divides an axis other than the longest.
-            In place of the all-reduce are a reduce-scatter and an all-gather, of the same bytes.
-            Then ||x_i - theta|| is that after the outer step. None for all of it on each. Not
-            together with `compress` and `aggregate`.
+        outer_lr: alpha, the outer learning rate, above 0.
+        momentum: beta, the outer (slow) momentum, in [0, 1]. The reference code uses 0.2 for 4
+            nodes, 0.5 for 8 and 0.6 for 16.
+        compress: compression of the pseudo-gradient theta - x_i, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
+        shard_state: set to the number of workers, W, to shard the outer parameters theta and
+            momentum m across them; None replicates both. An array is sharded if W divides one of
+            its axes other than the longest. A reduce-scatter and an all-gather replace the
+            all-reduce, sending the same bytes, and ||x_i - theta|| is measured after the outer
+            step. Cannot be combined with `compress` or `aggregate`.
 
     Raises:
         ValueError: if `period` < 1, `outer_lr` is not above 0, `momentum` is outside [0, 1],

@@ -39,7 +39,7 @@ def overlap_local_sgd(
     momentum: float = 0.7,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Overlap-Local-SGD: pulled to an anchor whose next place is computed meanwhile.
+    """Overlap-Local-SGD: workers are pulled to an anchor, whose all-reduce overlaps local steps.
 
     Every period: z = what was launched the last time, at first the initial parameters
                   x_i <- x_i + pull (z - x_i);  v_i <- momentum v_i + (z - x_i)
@@ -52,11 +52,11 @@ def overlap_local_sgd(
     Args:
         axis: the workers' axis.
         period: tau, steps from one sync to the next.
-        pull: alpha, the part of the way to the anchor z, in [0, 1].
-        momentum: beta, the decay of v, in [0, 1].
-        compress: how the difference of z - v from the last mean travels, as "int8" or
-            "top_k(fraction=0.01)" (see `jaxdist.compression`); None for z - v as it is. Then all
-            workers must start from the same parameters.
+        pull: alpha, the fraction of the distance to the anchor z covered at a sync, in [0, 1].
+        momentum: beta, the decay of the anchor's momentum v, in [0, 1].
+        compress: compression of the next anchor z - v, sent as its difference from the last mean,
+            such as "int8" or "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it.
+            With compression, all workers must start from the same parameters.
 
     Raises:
         ValueError: if `period` < 1, `pull` or `momentum` is outside [0, 1] or the compressor cannot

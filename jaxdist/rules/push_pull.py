@@ -36,7 +36,7 @@ def dppf(
     compress: str | Compressor | None = None,
     aggregate: str | Aggregate | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """DPPF: a pull to the mean against a push of fixed length. RECONSTRUCTED.
+    """DPPF: workers are pulled towards their mean and pushed a fixed distance away. RECONSTRUCTED.
 
     x_i <- x_i + (xbar - x_i) (pull - push / ||x_i - xbar||_2)
 
@@ -47,13 +47,14 @@ def dppf(
     Args:
         axis: the workers' axis.
         period: steps from one sync to the next.
-        pull: alpha, the part of the way to the mean, in [0, 1].
-        push: lambda >= 0, a length in parameter space.
-        compress: how the difference from the last mean travels, as "int8" or
-            "top_k(fraction=0.01)" (see `jaxdist.compression`); None for x as it is. Then all
-            workers must start from the same parameters.
-        aggregate: what stands for the mean, as "median" or "krum(bad=2)" (see `jaxdist.robust`);
-            None for the mean. Not together with `compress`.
+        pull: alpha, the fraction of the distance to the mean covered at a sync, in [0, 1].
+        push: lambda, the length in parameter space of the push away from the mean, at least 0.
+        compress: compression of the difference from the last mean, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
+            all workers must start from the same parameters.
+        aggregate: Byzantine-robust aggregator to use instead of the mean, such as "median" or
+            "krum(bad=2)" (see `jaxdist.robust`); None uses the mean. Cannot be combined with
+            `compress`.
 
     Raises:
         ValueError: if `period` < 1, `pull` is outside [0, 1], `push` negative or the compressor

@@ -40,7 +40,7 @@ def sgp(
     period: int = 1,
     compress: str | Compressor | None = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """Stochastic gradient push: gossip over directed graphs, with weights that undo their bias.
+    """Stochastic gradient push: gossip over directed graphs, de-biased by push-sum weights.
 
     h_i = x_i + u_i(z_i);  x_i <- sum_j P_ij h_j;  w_i <- sum_j P_ij w_j;  z_i = x_i / w_i
 
@@ -54,10 +54,11 @@ def sgp(
 
     Args:
         axis: the workers' axis.
-        topology: the graph, as "exponential" (see `jaxdist.topology`), or graphs that take turns.
-        period: steps from one mixing to the next.
-        compress: how x travels, "int8" or "bf16"; None for as it is. What a worker gives away is
-            what the others can read, so the sum is conserved.
+        topology: communication graph, such as "exponential" (see `jaxdist.topology`), or several
+            graphs used in turn.
+        period: steps between gossip rounds.
+        compress: compression of the parameters sent to neighbours, "int8" or "bf16"; None disables
+            it. A sender gives up exactly what the receivers decode, so the sum is conserved.
 
     Raises:
         ValueError: if `period` < 1 or the topology cannot be read; in `update`, if it does not fit

@@ -77,22 +77,25 @@ def streaming_diloco(
 
     Args:
         axis: the workers' axis.
-        period: H, steps from one turn of a fragment to its next; a multiple of `fragments`.
-        fragments: their number.
-        delay: tau, steps from a launch to its application, from 0 and below period / fragments.
-        mix: alpha, the part of its own parameters that a worker keeps, in [0, 1].
+        period: H, steps between syncs of the same fragment; a multiple of `fragments`.
+        fragments: number of fragments that the model is split into.
+        delay: tau, steps between launching a fragment's all-reduce and applying it; at least 0 and
+            below period / fragments.
+        mix: alpha, the fraction of its own parameters that a worker keeps, in [0, 1].
         outer_lr: the outer learning rate, above 0.
         momentum: the outer Nesterov momentum, in [0, 1].
-        outer: any optax optimizer, in place of `outer_lr` and `momentum`, which are not given then.
-        schedule: when each fragment is launched and applied, "maxtext" or "torchft", as above.
-        labels: the fragment of every leaf, 0..fragments-1: a function of the leaf's path
-            ("layers/kernel"), or a tree like the parameters; None for fragments by size.
-        layer_axis: for scanned layers: the axis along which a leaf stacks layers, which are then
-            divided among the fragments, with the same places for leaves that follow each other. An
-            integer for all leaves, or a function of a leaf's path that gives an integer, or None
-            for a leaf that stacks none. Not together with `labels`.
-        compress: how theta_p - x_i,p travels, as "int8" or "top_k(fraction=0.01)" (see
-            `jaxdist.compression`), with error feedback; None for as it is.
+        outer: an optax optimizer for the outer step; omit `outer_lr` and `momentum` with it.
+        schedule: whose timing to follow: "maxtext" launches fragments at multiples of period /
+            fragments steps, and "torchft" applies them at those steps.
+        labels: fragment index (0..fragments-1) of every parameter array: a function of its path
+            ("layers/kernel"), or a tree like the parameters. None assigns fragments by size.
+        layer_axis: for scanned layers, the axis along which arrays stack layers. The layers are
+            then divided among the fragments, with the same boundaries for consecutive arrays. An
+            integer for all arrays, or a function from an array's path to an integer, or to None if
+            it stacks no layers. Cannot be combined with `labels`.
+        compress: compression of a fragment's pseudo-gradient theta_p - x_i,p, such as "int8" or
+            "top_k(fraction=0.01)" (see `jaxdist.compression`), with error feedback; None disables
+            it.
         split: how leaves are assigned to fragments: "balanced" makes the largest fragment as small
             as possible; "cumulative" cuts at equal shares of the total size, as jaxdist 0.1.0 did,
             and cannot be combined with `labels` or `layer_axis`.
