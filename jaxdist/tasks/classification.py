@@ -22,7 +22,7 @@ def classification(
     augment: Augment | None = None,
     top: int = 1,
 ) -> Task:
-    """One class an example; reports the accuracy and the cross-entropy.
+    """Single-label classification; reports accuracy and cross-entropy.
 
     Batches are (x `[B, ...]`, y int `[B]`), or y `[B, T]` for a class at each of T places, whose
     accuracy is the mean over the places.
@@ -33,8 +33,8 @@ def classification(
         loss: `loss(logits, y)`, the mean over the examples, for training; evaluations report the
             cross-entropy.
         augment: `augment(x, key) -> x`, or None.
-        top: k > 1 also reports "top_k_accuracy": how often the class is among the k of largest
-            logits.
+        top: k > 1 also reports "top_k_accuracy", the fraction of examples whose class is among the
+            k largest logits.
 
     Raises:
         ValueError: if `top` is not in [1, K], or there are fewer than 2 classes; by the task, if

@@ -29,7 +29,7 @@ def distillation(
     hard_weight: float = 0.5,
     base: Literal["classification", "language_model"] = "classification",
 ) -> Task:
-    """A student of soft labels; judged by the numbers of the task that it learns.
+    """Knowledge distillation from a teacher's soft labels; reports the base task's metrics.
 
     Training batches are (x `[B, ...]`, y int, soft), where `soft` is a dict as
     `jaxdist.distillation` gives it: "log_probs" `[B, ..., K]`, or `[B, ..., k]` with "classes", and
@@ -46,9 +46,10 @@ def distillation(
         dataset: whose `mean` and `std` normalise the inputs; evaluations use its batches (x, y).
         loss: of the hard labels, the mean over the examples.
         augment: `augment(x, key) -> x`, or None. Soft labels are those of x as it was before.
-        temperature: T, above 0.
-        hard_weight: h, in [0, 1].
-        base: the task that is learned, for its evaluation.
+        temperature: distillation temperature T, above 0.
+        hard_weight: weight h of the hard-label loss, in [0, 1]; the soft-label loss has weight 1 -
+            h.
+        base: the underlying task, which supplies the evaluation metrics.
 
     Raises:
         ValueError: if an argument is out of range; by the task, if batches have no soft labels, or

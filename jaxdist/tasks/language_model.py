@@ -13,7 +13,7 @@ PERPLEXITY = Headline("perplexity", "perplexities", higher_is_better=False, loss
 
 
 def language_model(model: Model, dataset: Dataset, *, loss: Loss = cross_entropy) -> Task:
-    """The next token; reports perplexity, bits per token and byte, accuracy, the cross-entropy.
+    """Next-token prediction; reports perplexity, bits per token and byte, accuracy, cross-entropy.
 
     Batches are (tokens int `[B, T]`, the tokens after them `[B, T]`).
 

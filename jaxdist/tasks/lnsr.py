@@ -25,7 +25,7 @@ def lnsr(
     layer: str | None = None,
     noise: Literal["gaussian", "in_manifold"] = "gaussian",
 ) -> Task:
-    """Classification whose loss penalises how layers answer to noise in one below them (LNSR).
+    """Classification with layer-wise noise stability regularisation (LNSR).
 
         loss + sum_r coef_r E_x |f_r(h + e) - f_r(h)|^2,  h the output of `layer`, r above it
 
@@ -36,13 +36,14 @@ def lnsr(
     Args:
         model: with a `chain`, its layers by name.
         dataset: whose `mean` and `std` normalise the inputs.
-        sigma: standard deviation of the noise, or for "in_manifold" the fraction of the way to
-            another example of the batch; at least 0.
+        sigma: standard deviation of Gaussian noise, or for "in_manifold" noise the interpolation
+            weight of another example in the batch; at least 0.
         loss: `loss(logits, y)`, the mean over the examples, for training.
         augment: `augment(x, key) -> x`, or None.
-        coef: weight of every layer above, or of each by its name and 0 for the others; at least 0.
-        layer: the layer whose output gets the noise; None for the first.
-        noise: "gaussian" or "in_manifold".
+        coef: penalty weight, at least 0: one number for all layers above `layer`, or a weight by
+            layer name (0 for unnamed layers).
+        layer: the layer whose output is perturbed; None selects the first.
+        noise: "gaussian", or "in_manifold", which moves towards another example in the batch.
 
     Raises:
         ValueError: as `losses.lnsr`; if the model has no chain of layers, or there is no such layer

@@ -24,7 +24,7 @@ def multi_head(
     augment: Augment | None = None,
     weights: Mapping[str, float] | None = None,
 ) -> Task:
-    """A class for each of several heads; reports each head's accuracy and cross-entropy.
+    """Classification with several heads; reports each head's accuracy and cross-entropy.
 
     Batches are (x `[B, ...]`, y int `[B, H]`). The model's last layer is that of all heads: head h
     has its own K_h of the outputs, in the order of `dataset.heads`.
@@ -38,7 +38,7 @@ def multi_head(
         dataset: with `heads`; its `mean` and `std` normalise the inputs.
         loss: `loss(logits, y)` of a head, the mean over the examples, for training.
         augment: `augment(x, key) -> x`, or None.
-        weights: of the losses by the heads' names, at least 0; 1 for the others.
+        weights: loss weights by head name, at least 0; unnamed heads have weight 1.
 
     Raises:
         ValueError: if the data set has no heads, or a weight is negative or of an unknown head.

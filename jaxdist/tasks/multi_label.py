@@ -20,7 +20,7 @@ def multi_label(
     loss: Loss = cross_entropy,
     augment: Augment | None = None,
 ) -> Task:
-    """K labels that an example has or not; reports F1, the subset accuracy and the Hamming loss.
+    """Multi-label classification with K binary labels; reports F1, subset accuracy, Hamming loss.
 
     Batches are (x `[B, ...]`, y `[B, K]` of 0 and 1). A label is a classification by itself, of the
     logits (0, z_k), so that the cross-entropy is the binary one; a label is given where z_k > 0:

@@ -22,7 +22,7 @@ def ranking(
     objective: Literal["pairs", "softmax"] = "pairs",
     top: int = 10,
 ) -> Task:
-    """Scores documents, so that those of higher grades come first; reports NDCG and DCG.
+    """Learning to rank documents by relevance grade; reports NDCG and DCG.
 
     Batches are (x `[B, D, F]`, y `[B, D]`): the features and the grades of the D documents of each
     query; the grade -1 is that of a place without a document. The model sees one document at a
@@ -32,7 +32,7 @@ def ranking(
         model: gives one number for each input `[F]`.
         dataset: as `data.ranking_lists` or `data.letor`.
         objective: "pairs" minimises `losses.pairwise_logistic`, "softmax" `losses.softmax_list`.
-        top: how many documents of a list NDCG and DCG count.
+        top: rank cut-off k of NDCG@k and DCG@k.
 
     Raises:
         ValueError: for an unknown objective, or `top` below 1; by the loss, if the grades are no

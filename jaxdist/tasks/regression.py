@@ -19,7 +19,7 @@ R2 = Headline("r2", "r2s")
 def regression(
     model: Model, dataset: Dataset, *, error: Literal["squared", "absolute", "huber"] = "squared"
 ) -> Task:
-    """Real targets; reports R^2, the root mean squared and the mean absolute error.
+    """Regression; reports R^2, root mean squared error and mean absolute error.
 
     Batches are (x `[B, ...]`, y `[B, K]` or, with one output, `[B]`). With means over examples and
     outputs, and the variance of each output over the test examples,
@@ -30,7 +30,7 @@ def regression(
     Args:
         model: gives outputs `[B, K]`, K being the data set's `num_classes`.
         dataset: whose `mean` and `std` normalise the inputs.
-        error: what is minimised; evaluations report it as "loss".
+        error: the error function to minimise; evaluations report it as "loss".
 
     Raises:
         ValueError: for an unknown error; by the loss, if targets and outputs differ in shape.

@@ -19,7 +19,7 @@ MEAN_IOU = Headline("mean_iou", "mean_ious", percent=True, loss_unit="nats")
 def segmentation(
     model: Model, dataset: Dataset, *, weights: Sequence[float] | None = None, dice: float = 0.0
 ) -> Task:
-    """A class for each pixel; reports how well the classes' regions overlap the true ones.
+    """Semantic segmentation; reports mean intersection over union (IoU) and pixel accuracy.
 
     Batches are (x `[B, H, W, C]`, y int `[B, H, W]`), of which pixels with -1 do not count.
 
@@ -31,7 +31,8 @@ def segmentation(
     Args:
         model: gives logits `[B, H, W, K]`, as `jaxdist.models.unet`.
         dataset: whose `mean` and `std` normalise the inputs.
-        weights: of the classes in the cross-entropy; None for 1. Evaluations have none.
+        weights: class weights in the training cross-entropy; None gives each class 1. Evaluation is
+            unweighted.
         dice: weight of the soft Dice loss, at least 0.
 
     Raises:
