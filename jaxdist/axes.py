@@ -1,4 +1,4 @@
-"""The axis over which workers lie: how many they are, and which of them this one is."""
+"""The worker axis: the number of workers and the index of the current one."""
 
 import math
 

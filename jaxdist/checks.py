@@ -1,4 +1,4 @@
-"""What is asked of numbers and paths that are given as arguments."""
+"""Validation of numeric and path arguments."""
 
 import inspect
 import numbers

@@ -1,4 +1,4 @@
-"""Files that are written whole: what was at a path stays until the new one is complete."""
+"""Atomic file writes: the old file stays in place until the new one is complete."""
 
 import contextlib
 import errno

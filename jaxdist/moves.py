@@ -1,4 +1,4 @@
-"""How moves between devices that hold several workers are split into permutations."""
+"""Scheduling of transfers as permutations, for devices that hold several workers."""
 
 import collections
 

@@ -1,4 +1,4 @@
-"""Looking a thing up by name, and reading a call of it, with a helpful error."""
+"""Lookup by name and parsing of `name(option=value)` strings, with helpful errors."""
 
 import ast
 import difflib

@@ -1,4 +1,4 @@
-"""What each device has of a worker's arrays, where a worker is split over devices.
+"""Per-device shards of a worker's arrays, for workers that are sharded across devices.
 
 The mesh axes inside a worker are XLA's, which gathers what is split over them before it is put
 together with other arrays, or gathered or exchanged by the workers. Here these axes are manual:

@@ -1,4 +1,4 @@
-"""Pruning: which parameters are 0, and stay so while the others are trained."""
+"""Pruning: masks that set parameters to 0 and keep them there during training."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""How a worker's arrays are split over the mesh axes inside it."""
+"""Partition specs: how a worker's arrays are sharded across the mesh axes within the worker."""
 
 import contextlib
 import contextvars

@@ -1,4 +1,4 @@
-"""What is done on some steps only, by a real branch that all workers take together."""
+"""Periodic work: conditional branches that all workers take on the same steps."""
 
 import contextlib
 import contextvars

@@ -1,4 +1,4 @@
-"""Trees of arrays: in wide types, alike, and varying over mesh axes."""
+"""Pytree helpers: dtype widening, matching types, and varying over mesh axes."""
 
 import functools
 from collections.abc import Callable, Sequence

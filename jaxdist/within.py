@@ -1,4 +1,4 @@
-"""Collectives over the devices of one worker, in what `parts.on_devices` runs.
+"""Collectives across the devices of one worker, for functions run by `parts.on_devices`.
 
 They are for numbers, as of a norm, and for thin factors of matrices; what is so sent is not counted
 among what workers send.

@@ -1,4 +1,4 @@
-"""Images that are changed to mislead a model: attacks, robust accuracy, adversarial training.
+"""Adversarial examples: attacks on images, robust accuracy and adversarial training.
 
 `OBJECTIVES` names the ways of training against them, functions from a task to a task.
 Bad workers, who mislead the others, are another thing: `jaxdist.attacks`.

@@ -1,6 +1,4 @@
-"""Analyses of what was trained: the generalisation error at other sizes of the training set, and
-how well a measure orders models by how they generalise.
-"""
+"""Generalisation analyses: error versus training set size, and how well a measure ranks models."""
 
 from jaxdist.analysis.error_curve import gaussian_error, nn_distance, nn_error_curve
 from jaxdist.analysis.error_fit import Density, Fit, fit_dim_delta, gaussian_density

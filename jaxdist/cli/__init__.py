@@ -1,4 +1,4 @@
-"""What the commands share: a quick first look at the arguments, and errors without a traceback."""
+"""Code shared by the commands: early argument parsing, and error messages without tracebacks."""
 
 import argparse
 import contextlib

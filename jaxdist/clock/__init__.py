@@ -1,4 +1,4 @@
-"""A deterministic virtual clock: how fast workers are, how long links take, who waits for whom.
+"""A deterministic virtual clock that simulates worker speeds, link delays and waiting times.
 
 Seconds and bytes. `simulate` runs what a rule sends, as `Traffic.of` counts it, on given speeds and
 a given link; nothing is trained.

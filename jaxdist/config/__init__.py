@@ -1,4 +1,4 @@
-"""Runs by their configuration: parts by name, everything that decides the numbers, and the run.
+"""Run configuration: components chosen by name, hyperparameters, and building a run from them.
 
 A `Config` has a `Component` for each part: a factory and its options, which `component` names and
 `register` adds to. `build` makes the run, `load` opens one that was trained.

@@ -1,4 +1,4 @@
-"""Continual learning: tasks that come one after the other, and what is kept of the earlier ones.
+"""Continual learning: training on a sequence of tasks without forgetting the earlier ones.
 
 `STREAMS` makes a stream of tasks of a data set, `METHODS` are what is done against forgetting, and
 `learn` trains a model on the one by the other, for all seeds at once. Penalties are plain links of

@@ -1,4 +1,4 @@
-"""How what a rule exchanges travels, and how it is put together.
+"""How rules compress, send and aggregate the values that workers exchange.
 
 `means` is for what all workers add up, `wire` for what neighbours send each other, `leader` for
 what one worker sends to all. Each gives what a rule's arguments ask for:

@@ -1,4 +1,4 @@
-"""Explanations: which pixels count for a class, and whether one can trust what is said of them.
+"""Saliency maps: which pixels matter for a class, and tests of how reliable the maps are.
 
 `EXPLAINERS` is the table that the tests and the docs read: `factory(**options)` is an
 `explain(view, x, labels, *, key=None) -> [B, H, W]`, for a `View` of a model.

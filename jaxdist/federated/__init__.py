@@ -1,4 +1,4 @@
-"""Federated learning: many clients, few workers.
+"""Federated learning: many clients, simulated on a few workers.
 
 `Rounds` is a way in which a run advances. An algorithm, one of `ALGORITHMS`, is two pure functions,
 of a client and of the server; a partition, one of `PARTITIONS`, says which examples each client

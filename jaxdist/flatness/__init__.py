@@ -1,4 +1,4 @@
-"""Methods that look for flat minima: gradient oracles of one worker, and optax wrappers.
+"""Methods that seek flat minima: per-worker gradient estimators and optax wrappers.
 
 An oracle stands where `jax.value_and_grad` stands in a training step, communicates nothing and goes
 with any rule; all have the signature `base.Oracle`. `ORACLES` names them all. The wrappers do the

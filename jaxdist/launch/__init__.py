@@ -1,4 +1,4 @@
-"""Processes of one machine that join into one JAX program: started, watched, always ended.
+"""Starting, monitoring and stopping local processes that form one multi-process JAX program.
 
 Nothing here imports JAX.
 """

@@ -1,4 +1,4 @@
-"""Optimizers of one worker: schedules, a fresh start in every round, two for log-linear models.
+"""Per-worker optimizers: learning rate drops, resets between rounds, and SPFB.
 
 Plain optax transformations. `autodrop` and `plateau` go after any optimizer, `reset_every` around
 one; `spfb` and `lspfb` train models whose logits are linear in the parameters, and nothing else.

@@ -1,4 +1,4 @@
-"""What a run will do on a machine that is not there, read from the programs compiled for it.
+"""Estimates of a run's needs on other hardware, from ahead-of-time compilation.
 
 The compiler of a TPU slice or of a host of GPUs needs none of them: `target` describes the machine,
 `preflight` compiles a run for it, and the `Report` holds what the programs need and send, with an

@@ -1,4 +1,4 @@
-"""Robust aggregation: what stands for the workers' mean when some of them send anything.
+"""Byzantine-robust aggregation: replacements for the mean that tolerate faulty workers.
 
 `AGGREGATES` names the aggregates; a rule that averages takes one by its argument `aggregate`, as
 "median" or "krum(bad=2)". All send what an all-reduce of the mean sends, and a few numbers more:

@@ -1,4 +1,4 @@
-"""The rules by which workers agree, as optax gradient transformations.
+"""Rules that synchronise workers, as optax gradient transformations.
 
 A rule goes last in an `optax.chain`, after the local optimizer; `average_gradients` goes first.
 `RULES` names them all, with what programs must know of each.

@@ -1,4 +1,4 @@
-"""Sharpness: how fast the loss rises around the parameters, in one signature.
+"""Sharpness measures with a common signature: how fast the loss rises around the parameters.
 
 `measure(loss, params, *, key, data, <options>) -> Measured(value, error)`; `MEASURES` names them
 all. Larger is sharper, for all but `pac_bayes_sigma`. Every measure runs compiled, on one worker's

@@ -1,4 +1,4 @@
-"""Tasks: what is learned, and by which numbers it is judged.
+"""Tasks: the training loss and the evaluation metrics of each kind of learning problem.
 
 `TASKS` is the table that the command line, the tests and the docs read:
 `factory(model, dataset, **options) -> Task`.

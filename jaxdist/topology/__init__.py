@@ -1,4 +1,4 @@
-"""Communication graphs: who mixes with whom, with which weights, in which permutations.
+"""Communication graphs for decentralised training: neighbours, mixing weights, permutations.
 
 `make("torus(rows=2)", 8)` gives the topologies that a rule goes through; `TOPOLOGIES` holds the
 names, and any `networkx` graph will do as well.

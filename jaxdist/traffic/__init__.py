@@ -1,4 +1,4 @@
-"""What is sent: the bytes of a rule, counted while it is traced, and those of a compiled program.
+"""Communication volume: the bytes sent by a traced rule or by a compiled program.
 
 `Traffic.of` traces a transformation once and knows from then on, exactly and without running it,
 what any step sends. `compiled` reads the collectives out of compiled HLO. Tests hold one against

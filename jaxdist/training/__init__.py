@@ -1,4 +1,4 @@
-"""Training: a run from its parts to its summary."""
+"""The trainer: the training loop, evaluation, checkpoints and the summary of a run."""
 
 from jaxdist.training import multihost
 from jaxdist.training.advance import make_advance

@@ -1,4 +1,4 @@
-"""How sure a model is, and whether it is right as often as it says."""
+"""Uncertainty and calibration: a model's confidence, and how well it matches its accuracy."""
 
 from jaxdist.uncertainty.calibration import (
     Bins,
