@@ -45,26 +45,43 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, attacks what is not attacked yet, and writes table and pictures."""
     parser = cli.Parser(
         prog=PROG,
-        description="Test accuracy under attack of trained runs, and what their models go by.",
+        description="Measure the test accuracy of runs under APGD attacks, and plot saliency maps.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     add = parser.add_argument
-    add("--workdir", nargs="+", type=cli.path, required=True, help="runs, or sweeps")
-    add("--out", type=cli.path, help="where the table goes (default: the workdir)")
-    add("--of", nargs="+", choices=OF, default=["mean"], help="what is attacked")
+    add("--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps")
+    add("--out", type=cli.path, help="folder for the table and plot; the workdir if omitted")
+    add(
+        "--of",
+        nargs="+",
+        choices=OF,
+        default=["mean"],
+        help="which models to attack: the workers' mean, the rule's centre, each worker",
+    )
     distance = at_least(float, 0, above=True)
-    add("--epsilon", type=distance, default=8 / 255, help="distance, of pixels in [0, 1]")
-    add("--norm", choices=("linf", "l2"), default="linf", help="of the distance")
-    add("--steps", type=POSITIVE, default=50, help="of an attack")
-    add("--examples", type=NATURAL, default=1000, help="test images, the first ones; 0: all")
+    add(
+        "--epsilon",
+        type=distance,
+        default=8 / 255,
+        help="maximum norm of the perturbation, for pixels in [0, 1]",
+    )
+    add("--norm", choices=("linf", "l2"), default="linf", help="norm that bounds the perturbation")
+    add("--steps", type=POSITIVE, default=50, help="number of steps in each attack")
+    add(
+        "--examples",
+        type=NATURAL,
+        default=1000,
+        help="attack the first N test images; 0 attacks all",
+    )
     add(
         "--explainers",
         nargs="*",
         default=["integrated_gradients"],
         metavar="EXPLAINER",
-        help="as gradient or 'smooth_grad(samples=20)'; none: no picture of explanations",
+        help="saliency methods, such as gradient or 'smooth_grad(samples=20)'; give the flag "
+        "without values to skip the saliency plot",
     )
-    add("--traceback", action="store_true", help="show where an error comes from")
+    add("--traceback", action="store_true", help="show the full traceback of an error")
     cli.add_import(parser)
     args = parser.parse_args(argv)
     with cli.clean_errors(args.traceback):

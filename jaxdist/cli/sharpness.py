@@ -42,25 +42,47 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, measures what is not measured yet, and writes tables and pictures."""
     parser = cli.Parser(
         prog=PROG,
-        description="Measures the sharpness of the loss at the checkpoints of runs.",
+        description="Measure the sharpness of the training loss at the checkpoints of runs.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     parser.add_argument(
-        "--workdir", nargs="+", type=cli.path, required=True, help="runs, or sweeps"
+        "--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps"
     )
-    parser.add_argument("--out", type=cli.path, help="where a comparison goes (default: the sweep)")
-    parser.add_argument("--of", nargs="+", choices=OF, default=[*OF], help="what is measured")
+    parser.add_argument(
+        "--out",
+        type=cli.path,
+        help="folder for the comparison of several runs; the sweep's sharpness/ folder if omitted",
+    )
+    parser.add_argument(
+        "--of",
+        nargs="+",
+        choices=OF,
+        default=[*OF],
+        help="which models to measure: the workers' mean, the rule's centre, each worker",
+    )
     parser.add_argument(
         "--measures",
         nargs="+",
         metavar="MEASURE",
-        help="as lpf or 'trace(num_samples=100)'; default: all of jaxdist.sharpness.MEASURES",
+        help="sharpness measures, such as lpf or 'trace(num_samples=100)'; all of "
+        "jaxdist.sharpness.MEASURES if omitted",
     )
-    parser.add_argument("--examples", type=int, default=1024, help="training examples; 0: all")
-    parser.add_argument("--batch_size", type=int, default=512, help="examples at a time")
-    parser.add_argument("--balanced", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--seed", type=int, default=0, help="of the examples and of all noise")
-    parser.add_argument("--traceback", action="store_true", help="show where an error comes from")
+    parser.add_argument(
+        "--examples", type=int, default=1024, help="number of training examples to use; 0 uses all"
+    )
+    parser.add_argument("--batch_size", type=int, default=512, help="examples per batch")
+    parser.add_argument(
+        "--balanced",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="normalise each filter first, so that rescaled networks measure the same",
+    )
+    parser.add_argument(
+        "--seed", type=int, default=0, help="random seed for choosing examples and for all noise"
+    )
+    parser.add_argument(
+        "--traceback", action="store_true", help="show the full traceback of an error"
+    )
     cli.add_import(parser)
     args = parser.parse_args(argv)
     with cli.clean_errors(args.traceback):

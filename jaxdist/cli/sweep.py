@@ -37,20 +37,21 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = cli.Parser(
         prog=PROG,
         usage=f"{PROG} --configs NAME NAME --seeds 0 1 2 --workdir DIR [--epochs 5 ...]",
-        description="Trains every configuration with every seed, and compares them. Several values "
-        "of a flag, as --rule.period 4 8 16, are as many configurations; of several flags, all "
-        "combinations.",
-        epilog="Every value of a configuration is a flag, and applies to all of them: "
-        "--configs NAME --help shows them.",
+        description="Train every recipe with every seed and compare the results. Giving several "
+        "values to a flag, such as --rule.period 4 8 16, makes one configuration per value. "
+        "Several such flags make a grid of all combinations.",
+        epilog="Every setting of a recipe is also a flag, which applies to all recipes in the "
+        "sweep. To list these flags, use --configs NAME --help.",
         add_help=False,
     )
-    parser.add_argument("--configs", nargs="+", help="names, patterns ('digits_*') or files")
-    parser.add_argument("--seeds", help="the seeds", metavar="SEED")
+    parser.add_argument("--configs", nargs="+", help="recipe names, patterns ('digits_*') or files")
+    parser.add_argument("--seeds", help="random seeds to train with", metavar="SEED")
     parser.add_argument(
         "--workdir", type=cli.path, help="folder for the runs and for the comparison"
     )
     parser.add_argument(
-        "--bytes_budget", help="choose each rule's period to send no more than this"
+        "--bytes_budget",
+        help="choose each rule's period so that a worker sends at most this many bytes",
     )
     asked = cli.peek(parser, argv, "configs")
     with cli.clean_errors(asked.traceback):
@@ -233,38 +234,43 @@ def _arguments(default: "Config") -> type:
 
     @dataclasses.dataclass(frozen=True)
     class Arguments:
-        """Trains every configuration with every seed, and compares them.
+        """Train every recipe with every seed and compare the results.
 
-        A flag of one value that is given several, as --rule.period 4 8 16, makes a configuration of
-        each; several such flags, of each combination. Its folder and its row name the values.
+        Giving several values to a single-valued flag, such as --rule.period 4 8 16, makes one
+        configuration per value. Several such flags make a grid of all combinations. The values
+        appear in each configuration's folder name and table row.
+
+        Attributes:
+            configs: Recipe names, patterns such as 'digits_*', or paths of .py files.
+            workdir: Folder for the runs and for the comparison.
+            parts: Replace components in every recipe, such as 'shards=dirichlet(alpha=0.1)'.
+            imports: Python files that register your own components.
+            seeds: Random seeds to train with, replacing the recipe's seed.
+            rules: Rules to compare, such as mgrawa or 'easgd(period=8)'. Each replaces the recipe's
+                rule in a configuration of its own.
+            algorithms: Federated algorithms to compare, such as fedavg or 'fedprox(mu=0.1)'. Each
+                makes a configuration of its own.
+            bytes_budget: Give each rule the shortest period at which a worker sends at most this
+                many bytes in the whole run.
+            target: Report in the table when each run first reached this target. A number refers to
+                the task's primary metric, such as test accuracy. For any other evaluation metric,
+                write NAME=VALUE (such as test_loss=0.5), 'NAME>=VALUE' or 'NAME<=VALUE'.
+            progress: Show a progress bar for each run.
+            traceback: Show the full traceback of an error.
         """
 
         configs: tuple[str, ...]
-        """Names of configurations, patterns such as 'digits_*', or paths of .py files."""
         workdir: Path
-        """Folder for the runs and for the comparison."""
         run: Annotated[type(default), tyro.conf.arg(name="")] = default
         parts: Annotated[tuple[str, ...], tyro.conf.arg(name="with")] = ()
-        """Other factories for parts of all configurations, as 'shards=dirichlet(alpha=0.1)'."""
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
-        """Python files of your own that register parts."""
         seeds: tuple[int, ...] = (0,)
-        """The seeds, in place of the configuration's own."""
         rules: Annotated[tuple[str, ...], tyro.conf.arg(name="rule")] = ()
-        """Rules in place of a configuration's own, as mgrawa or 'easgd(period=8)': a configuration
-        of each."""
         algorithms: Annotated[tuple[str, ...], tyro.conf.arg(name="algorithm")] = ()
-        """Federated algorithms, as fedavg or 'fedprox(mu=0.1)': a configuration of each."""
         bytes_budget: float | None = None
-        """Give each rule the shortest period with which a worker sends at most so many bytes."""
         target: str | None = None
-        """The table has when each run first reached it: a number, of what the task is judged by,
-        as a test accuracy; or NAME=VALUE with any name of the runs' evaluations, as
-        test_loss=0.5, or 'NAME>=VALUE', 'NAME<=VALUE'."""
         progress: bool = True
-        """Show a progress bar for each run."""
         traceback: bool = False
-        """Show where an error comes from."""
 
     return Arguments
 
