@@ -1,6 +1,6 @@
-"""The step schedule that AutoDrop is compared with, on CIFAR-10: 1 worker, ResNet-18.
+"""Step decay, the baseline for AutoDrop, on CIFAR-10: 1 worker, ResNet-18.
 
-Data:      tfds build cifar10 --file_format=array_record (once; needs the extra prepare)
+Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
 Command:   jaxdist train --config autodrop_cifar10_steps --workdir
            runs/autodrop_cifar10_steps
 Hardware:  1 accelerator

@@ -1,4 +1,4 @@
-"""AutoDrop, on the bundled digits: 1 worker, the CNN.
+"""AutoDrop on the bundled digits: 1 worker, a small CNN.
 
 Command:   jaxdist train --config autodrop_digits --workdir runs/autodrop_digits
 Hardware:  2 CPU cores

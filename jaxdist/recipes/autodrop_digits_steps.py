@@ -1,4 +1,4 @@
-"""The step schedule that AutoDrop is compared with, on the bundled digits: 1 worker, the CNN.
+"""Step decay, the baseline for AutoDrop, on the bundled digits: 1 worker, a small CNN.
 
 Command:   jaxdist train --config autodrop_digits_steps --workdir
            runs/autodrop_digits_steps

@@ -1,4 +1,4 @@
-"""What the configurations of one data set share; each file adds its rule."""
+"""Base configurations for each data set; each recipe adds its rule."""
 
 import dataclasses
 

@@ -1,6 +1,6 @@
-"""CIFAR-10 with any rule, as the GRAWA authors train: 4 workers, ResNet-20.
+"""CIFAR-10 with any rule, in the GRAWA authors' setting: 4 workers, ResNet-20.
 
-Data:      tfds build cifar10 --file_format=array_record (once; needs the extra prepare)
+Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
 Command:   jaxdist train --config cifar10 --rule mgrawa --workdir runs/cifar10_mgrawa
 Skewed:    jaxdist train --config cifar10 --rule dpsgd --workdir runs/cifar10_skewed
            --with "shards=dirichlet(alpha=0.1, minimum=128)"

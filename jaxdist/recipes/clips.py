@@ -1,4 +1,4 @@
-"""Drawn clips: 4 workers tell in which direction a digit moves, a small TSM with MGRAWA.
+"""MGRAWA on synthetic video, classifying a digit's direction of motion: 4 workers, a small TSM.
 
 Command:   jaxdist train --config clips --workdir runs/clips
 Frames:    jaxdist train --config clips --model.shift none --workdir runs/frames, to

@@ -1,4 +1,4 @@
-"""A smaller student of the bundled digits, with soft labels of teachers that serve a trained run.
+"""Distillation on the bundled digits: a smaller student learns from served teacher models.
 
 Command:   jaxdist train --config digits --rule mgrawa --workdir runs/teacher &&
            jaxdist distill --teacher runs/teacher --teachers 2 --

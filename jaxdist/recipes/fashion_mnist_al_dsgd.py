@@ -1,4 +1,4 @@
-"""AL-DSGD on label-skewed Fashion-MNIST: 8 workers on two sparse graphs in turn, LeNet-5.
+"""AL-DSGD on label-skewed Fashion-MNIST: 8 workers on two alternating sparse graphs, LeNet-5.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config fashion_mnist_al_dsgd --workdir

@@ -1,4 +1,4 @@
-"""The bundled digits with any federated algorithm: 30 clients of few classes, 10 in a round.
+"""The bundled digits with any federated algorithm: 30 non-IID clients, 10 per round.
 
 Command:   jaxdist train --config federated_digits --workdir runs/federated_digits
 Others:    jaxdist train --config federated_digits --algorithm scaffold

@@ -1,4 +1,4 @@
-"""Fashion-MNIST with any federated algorithm: 100 clients of about two classes, 10 in a round.
+"""Fashion-MNIST with any federated algorithm: 100 clients with about 2 classes, 10 per round.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config federated_fashion_mnist --workdir runs/federated

@@ -1,4 +1,4 @@
-"""Fashion-MNIST with any federated algorithm: 100 clients of unequal classes and sizes.
+"""Fashion-MNIST with any federated algorithm: 100 clients with label and quantity skew.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config federated_fashion_mnist_dirichlet --workdir runs/f

@@ -1,4 +1,4 @@
-"""A GPT-2 with any rule: 8 workers predict the next byte of a text, or the tokens of a file.
+"""GPT-2 with any rule: 8 workers, next-token prediction on raw bytes or a token file.
 
 Command:   jaxdist train --config gpt2 --rule diloco --workdir runs/gpt2
 Hardware:  one accelerator for each worker; `--model.size tiny --data.length 128` for a CPU

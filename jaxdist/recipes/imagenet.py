@@ -1,11 +1,12 @@
 """ImageNet at 224 x 224 with any rule: 8 workers, ResNet-50.
 
-Data:      download ILSVRC2012 to DIR/downloads/manual, then tfds build imagenet2012
-           --file_format=array_record --data_dir=DIR (once; needs the extra prepare)
+Data:      download ILSVRC2012 to DIR/downloads/manual, then prepare imagenet2012 once with
+           data_dir='DIR', as described under "Other formats" in docs/own_data.md
 Command:   jaxdist train --config imagenet --rule mgrawa --workdir runs/imagenet
            --data.data_dir DIR (--with "model=resnet18(stem='imagenet')" for the smaller one;
            --with "data=image_folder(path='DIR', size=224)" for a folder of JPEGs;
-           --with loss=label_smoothing; --read_processes 16 where threads do not keep up)
+           --with loss=output_regularized for label smoothing;
+           --read_processes 16 where threads do not keep up)
 Hardware:  8 accelerators; on several hosts, the same command on each
 Time:      not measured
 Expected:  not run to the end by us

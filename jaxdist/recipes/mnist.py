@@ -1,6 +1,6 @@
-"""MNIST with any rule: 8 workers, the CNN of two convolutions.
+"""MNIST with any rule: 8 workers, a two-convolution CNN.
 
-Data:      tfds build mnist --file_format=array_record (once; needs the extra prepare)
+Data:      prepare mnist once, as described under "Other formats" in docs/own_data.md
 Command:   jaxdist train --config mnist --rule easgd --workdir runs/mnist_easgd
 Skewed:    jaxdist train --config mnist --rule dpsgd --workdir runs/mnist_skewed
            --with "shards=dirichlet(alpha=0.1, minimum=32)"

@@ -1,4 +1,4 @@
-"""What the configurations of one worker share: flat minima, schedules and losses compared."""
+"""Base configurations for single-worker recipes on flat minima, schedules and losses."""
 
 from jaxdist.config import Augment, Config, component
 from jaxdist.recipes.base import FASHION_MNIST, sgd

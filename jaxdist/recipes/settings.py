@@ -1,4 +1,4 @@
-"""Hyper-parameters of each rule on a data set: what `--rule NAME` begins with, before other flags.
+"""Hyperparameters of each rule on each data set: the defaults that `--rule NAME` applies.
 
 They are ours where no source stands with them. A rule that is not listed has its defaults.
 """

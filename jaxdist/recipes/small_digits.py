@@ -1,4 +1,4 @@
-"""The bundled digits for many short runs: 8 workers, one hidden layer.
+"""A quick setup on the bundled digits, for sweeps: 8 workers, one hidden layer.
 
 Command:   jaxdist train --config small_digits --workdir runs/small_digits
 Hardware:  2 CPU cores

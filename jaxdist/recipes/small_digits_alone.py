@@ -1,4 +1,4 @@
-"""The bundled digits for many short runs: 1 worker, one hidden layer.
+"""A quick setup on the bundled digits, for sweeps: 1 worker, one hidden layer.
 
 Command:   jaxdist train --config small_digits_alone --workdir runs/small_digits_alone
 Hardware:  2 CPU cores

@@ -1,4 +1,4 @@
-"""AL-DSGD, one of 8 workers 3 times as slow: neighbours wait for each other at every step.
+"""AL-DSGD with a 3x straggler among 8 workers: neighbours wait for each other at every step.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config straggler_al_dsgd --workdir

@@ -1,4 +1,4 @@
-"""D-PSGD, one of 8 workers 3 times as slow: neighbours wait for each other at every step.
+"""D-PSGD with a 3x straggler among 8 workers: neighbours wait for each other at every step.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config straggler_dpsgd --workdir

@@ -1,4 +1,4 @@
-"""LASGD (reconstructed), one of 8 workers 3 times as slow: nobody waits for anybody.
+"""LASGD (reconstructed) with a 3x straggler among 8 workers: no worker waits.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config straggler_lasgd --workdir

@@ -1,4 +1,4 @@
-"""Local SGD, one of 8 workers 3 times as slow: all wait for the straggler at every sync.
+"""Local SGD with a 3x straggler among 8 workers: all wait for it at every sync.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config straggler_local_sgd --workdir

@@ -1,4 +1,4 @@
-"""Local SGD, count-triggered, one of 8 workers 3 times as slow: the fast take more steps.
+"""Local SGD, asynchronous, with a 3x straggler among 8 workers: fast workers take more steps.
 
 Data:      apt-get install dataset-fashion-mnist, or --data.path FOLDER with the four IDX files
 Command:   jaxdist train --config straggler_local_sgd_asynchronous --workdir

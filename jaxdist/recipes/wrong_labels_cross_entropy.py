@@ -1,4 +1,4 @@
-"""Cross-entropy with 40% wrong labels, on the bundled digits: 1 worker, the CNN.
+"""Cross-entropy with 40% label noise on the bundled digits: 1 worker, a small CNN.
 
 Command:   jaxdist train --config wrong_labels_cross_entropy --workdir
            runs/wrong_labels_cross_entropy

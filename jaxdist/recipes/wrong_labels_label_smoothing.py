@@ -1,4 +1,4 @@
-"""Label smoothing with 40% wrong labels, on the bundled digits: 1 worker, the CNN.
+"""Label smoothing with 40% label noise on the bundled digits: 1 worker, a small CNN.
 
 Command:   jaxdist train --config wrong_labels_label_smoothing --workdir
            runs/wrong_labels_label_smoothing

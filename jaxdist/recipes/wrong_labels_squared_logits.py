@@ -1,4 +1,4 @@
-"""A penalty on squared logits with 40% wrong labels, on the bundled digits: 1 worker, the CNN.
+"""A penalty on squared logits with 40% label noise on the bundled digits: 1 worker, a small CNN.
 
 Command:   jaxdist train --config wrong_labels_squared_logits --workdir
            runs/wrong_labels_squared_logits
