@@ -19,7 +19,10 @@ for name in ("flax", "orbax", "tensorflow_datasets", "matplotlib", "sklearn", "e
 
 workers = jaxdist.Workers.create(8, devices=jax.devices()[:1])
 targets = workers.put(jnp.arange(8.0))
-MORE = {"hierarchical_sgd": {"periods": {2: 2, 4: 8}}, "streaming_diloco": {"fragments": 1}}
+MORE: dict[str, dict] = {
+    "hierarchical_sgd": {"periods": {2: 2, 4: 8}},
+    "streaming_diloco": {"fragments": 1},
+}
 for name in jaxdist.rules.RULES:
     tx = jaxdist.rules.compose(optax.adam(0.1), name, workers.axis, **MORE.get(name, {}))
 

@@ -208,7 +208,7 @@ def _barrier(jaxpr: Jaxpr, at: int, among: Iterable[Any]) -> Jaxpr:
     new = dict(zip(held, barrier.outvars, strict=True))
     renamed = lambda xs: [new.get(x, x) if isinstance(x, Var) else x for x in xs]
     later = [eqn.replace(invars=renamed(eqn.invars)) for eqn in later]
-    eqns = [*jaxpr.eqns[:at], barrier.replace(invars=held), *later]
+    eqns = [*jaxpr.eqns[:at], barrier.replace(invars=[*held]), *later]
     return jaxpr.replace(eqns=eqns, outvars=renamed(jaxpr.outvars))
 
 

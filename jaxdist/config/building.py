@@ -221,7 +221,7 @@ def _run(
     task, until = make_task(config, model, dataset), None
     if config.until is not None:
         until = targets.read(config.until, task.headline, argument="until")
-    fields = {
+    fields: dict[str, Any] = {
         "batch_size": config.batch_size,
         "microbatches": config.microbatches,
         "seed": config.seed,

@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Callable
+from typing import Any
 
 import numpy as np
 import optax
@@ -45,7 +46,8 @@ def pace(
             )
         return run, None
     speeds, traffic = config.clock.speeds(config.workers, config.seed), traffic_of(run)
-    timeline, given = None, {}
+    timeline = None
+    given: dict[str, Any] = {}
     if not config.asynchronous:
         timeline = clock.simulate(traffic, speeds, link, run.steps, delay=_delay(config))
     elif bounded:

@@ -81,6 +81,10 @@ def room(params: Params, *shape: int) -> tuple[Params, Params]:
     return side(0), side(1)
 
 
+def _total(tree: Params) -> Any:
+    return sum(jax.tree.leaves(tree))
+
+
 def encode(u: Params, v: Params, tree: Params) -> jax.Array:
     """The code z `[..., K]` of a tree, by units `[..., K, rows]` and `[..., K, columns]`."""
 
@@ -88,7 +92,7 @@ def encode(u: Params, v: Params, tree: Params) -> jax.Array:
         seen = u.reshape(-1, u.shape[-1]) @ _matrix(x)
         return (seen.reshape(v.shape) * v).sum(-1)
 
-    return sum(jax.tree.leaves(jax.tree.map(one, u, v, wide(tree))))
+    return _total(jax.tree.map(one, u, v, wide(tree)))
 
 
 def encode_all(u: Params, v: Params, trees: Params) -> jax.Array:
@@ -100,13 +104,13 @@ def encode_all(u: Params, v: Params, trees: Params) -> jax.Array:
             "knc,kc->nk", (u @ x.reshape(len(x), -1)).reshape(len(u), *x.shape[1:]), v
         )
 
-    return sum(jax.tree.leaves(jax.tree.map(one, u, v, wide(trees))))
+    return _total(jax.tree.map(one, u, v, wide(trees)))
 
 
 def gram(u: Params, v: Params, other_u: Params, other_v: Params) -> jax.Array:
     """The inner products of two sets of units, `[K, K']`: sum_l (U_l U'_l^T) * (V_l V'_l^T)."""
     one = lambda u, v, a, b: (u @ a.T) * (v @ b.T)
-    return sum(jax.tree.leaves(jax.tree.map(one, u, v, other_u, other_v)))
+    return _total(jax.tree.map(one, u, v, other_u, other_v))
 
 
 def reconstruction_loss(u: Params, v: Params, grads: Params) -> jax.Array:

@@ -1,5 +1,8 @@
 """Gradients turned so that they do not increase the loss on remembered examples."""
 
+from collections.abc import Callable
+from typing import Any
+
 import jax
 import jax.numpy as jnp
 import optax
@@ -78,7 +81,7 @@ def gem(*, margin: float = 0.0, sweeps: int = 50) -> optax.GradientTransformatio
 
     def turned(g, M):
         flat = lambda x: x.reshape(len(x), -1)
-        over = lambda f, *trees: sum(jax.tree.leaves(jax.tree.map(f, *trees)))
+        over: Callable[..., Any] = lambda f, *trees: sum(jax.tree.leaves(jax.tree.map(f, *trees)))
         Mg = over(lambda m, g: flat(m) @ g.reshape(-1), M, g)
         gram = over(lambda m: flat(m) @ flat(m).T, M)
         gram += jnp.diag(_DAMPING * gram.diagonal() + 1e-30)

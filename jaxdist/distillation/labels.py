@@ -83,7 +83,7 @@ class SoftLabels:
         """The class of each example, `[N]` int32."""
         return self._source.labels
 
-    def __getitem__(self, indices: np.ndarray) -> tuple[Any, Any, dict[str, np.ndarray]]:
+    def __getitem__(self, indices: np.ndarray) -> tuple[Any, ...]:
         soft = {name: np.asarray(rows[indices]) for name, rows in self._rows.items()}
         soft["log_probs"] = soft["log_probs"].astype(TYPES["bfloat16"])
         return (*self._source[indices], {**soft, "known": np.ones(len(indices), bool)})

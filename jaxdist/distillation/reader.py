@@ -143,7 +143,7 @@ class DistillReader(SlowSource):
                 self._tickets[key] = self._ask(indices, urgent=False)
             return True
 
-    def __getitem__(self, indices: np.ndarray) -> tuple[Any, Any, dict[str, np.ndarray]]:
+    def __getitem__(self, indices: np.ndarray) -> tuple[Any, ...]:
         with self._lock:
             self._batches, self._took = self._batches + 1, True
             ticket = self._tickets.pop(_key(indices), None)

@@ -1,5 +1,7 @@
 """Classes and numbers from one network, of examples that need not have all labels."""
 
+from typing import Any
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -164,7 +166,8 @@ def report(means: dict[str, np.ndarray], count: int) -> dict[str, float]:
         >>> [f"{name} {value:.3f}" for name, value in found.items()][:3]
         ['class_f1 0.733', 'class_accuracy 0.750', 'number_ccc 0.879']
     """
-    found, scores = {}, []
+    found: dict[str, Any] = {}
+    scores = []
     for name, sums in means.items():
         if name == "loss":
             continue
@@ -179,7 +182,8 @@ def report(means: dict[str, np.ndarray], count: int) -> dict[str, float]:
             f1 = (2 * right[either] / (true + predicted)[either]).mean()
             found[f"{name}_f1"], found[f"{name}_accuracy"] = f1, right.sum() / true.sum()
             scores.append(0.67 * f1 + 0.33 * found[f"{name}_accuracy"])
-    return found | {"score": np.mean(scores), "loss": means["loss"]}
+    found["score"], found["loss"] = np.mean(scores), means["loss"]
+    return found
 
 
 def _taught(soft, split):

@@ -80,7 +80,7 @@ def abstract(run: Run) -> TrainState:
         known["abstract"] = jax.tree.map(
             lambda x, sharding: jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=sharding),
             shapes,
-            TrainState(*place),
+            TrainState._make(place),
         )
     return known["abstract"]
 
