@@ -18,11 +18,13 @@ step() {
 }
 
 # Starts a command in the background, in a process group of its own, and holds back its output.
+# Its low priority lets it use the time in which tests wait.
 beside() {
   set -m
   "$@" < /dev/null > "$scratch/output" 2>&1 &
   job=$!
   set +m
+  renice -n 5 -g "$job" > /dev/null 2>&1 || true
 }
 
 # Waits for that command, prints its output, and fails if it failed.
