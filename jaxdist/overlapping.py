@@ -1,4 +1,4 @@
-"""What keeps a late average on its way during the steps that do not need it: barriers, options.
+"""Barriers and compiler options that overlap a delayed all-reduce with local steps.
 
 XLA orders a program by its dependencies and its own estimates. Left alone it makes what is to be
 summed a step or two after the launch, and waits for the sum as soon as it might divide it. Two

@@ -27,7 +27,7 @@ def multitask(
     temperature: float = 1.5,
     hard_weight: float = 0.6,
 ) -> Task:
-    """A class or a number for each of several heads, learned from the labels that there are.
+    """Multi-task learning with classification and regression heads; labels may be missing.
 
     Batches are (x `[B, ...]`, y float `[B, H]`), with NaN where a label is missing. Head h has its
     own K_h of the model's outputs z, in the order of `dataset.heads`. Those of `numbers` have
@@ -51,9 +51,9 @@ def multitask(
         model: gives logits `[B, sum_h K_h]`; the task's are normalised, head by head.
         dataset: with `heads`; its `mean` and `std` normalise the inputs.
         augment: `augment(x, key) -> x`, or None.
-        numbers: names of the heads of numbers; the others are of classes.
-        temperature: T, above 0, for a student.
-        hard_weight: h, in [0, 1], for a student.
+        numbers: names of the regression heads; the other heads are classifiers.
+        temperature: distillation temperature T, above 0; used only with a teacher.
+        hard_weight: weight h of the hard-label loss, in [0, 1]; used only with a teacher.
 
     Raises:
         ValueError: if the data set has no heads, or none of such a name, or a number is out of
