@@ -153,7 +153,8 @@ def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "
 def _of_old_name(old: "Recipe", rule: str | None, algorithm: str | None) -> "Config":
     from jaxdist.config import read_component
 
-    config = dataclasses.replace(load(old.config, old.rule), **dict(map(read_component, old.parts)))
+    parts: dict[str, Any] = dict(read_component(part) for part in old.parts)
+    config = dataclasses.replace(load(old.config, old.rule), **parts)
     for flag, value in old.options:
         slot, option = flag.split(".")
         changed = dataclasses.replace(getattr(config, slot), **{option: value})
