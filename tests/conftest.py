@@ -5,6 +5,7 @@ XLA_FLAGS says otherwise (`XLA_FLAGS= pytest` tests what users run), also not in
 that tests start; and what one process has compiled no other needs to (`startup/sitecustomize.py`).
 """
 
+import functools
 import gc
 import importlib.metadata
 import os
@@ -73,6 +74,21 @@ def pytest_runtest_teardown():
     finally:
         gc.collect()
         gc.freeze()
+
+
+def _with_room(call):
+    return call()
+
+
+# CPython keeps frames in blocks of 16 KiB, which it maps and unmaps whenever the stack crosses from
+# one to the next. JAX's deep stacks lose a tenth of their time that way. This oversized frame gets
+# a block of 2 MiB, half of which is left for the frames that it calls.
+_with_room.__code__ = _with_room.__code__.replace(co_stacksize=2**17)
+
+
+def pytest_itemcollected(item):
+    item.setup = functools.partial(_with_room, item.setup)
+    item.runtest = functools.partial(_with_room, item.runtest)
 
 
 @pytest.hookimpl(tryfirst=True)

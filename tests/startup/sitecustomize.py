@@ -96,6 +96,7 @@ class _Changing(importlib.abc.MetaPathFinder):
 
 if folder := os.environ.get("TESTS_COMPILED"):
     gc.set_threshold(100_000)  # importing and tracing make many objects, and little garbage
+    os.environ.setdefault("JAX_TRACEBACK_IN_LOCATIONS_LIMIT", "0")  # lowering is quicker without
     if os.environ.get("TESTS_JAX") in PATCHED:
         CHANGES |= OF_JAX
         os.environ["JAX_COMPILATION_CACHE_DIR"] = os.path.join(
