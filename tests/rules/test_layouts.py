@@ -11,6 +11,7 @@ import pytest
 
 from jaxdist import Workers, collectives, robust, rules
 from tests.layouts import LAYOUTS, Layout
+from tests.pairwise import pairwise
 from tests.rules.cases import (
     CASES,
     PLAIN,
@@ -23,6 +24,7 @@ from tests.rules.cases import (
     make,
     start,
 )
+from tests.rules.test_types import TYPES, check_types
 
 
 def several_on(devices, inner=None):
@@ -53,12 +55,12 @@ def rows():
 
 
 def many_steps(lay, names, errors):
-    """One worker's program of STEPS steps of all rules; `states` are None to make them inside.
+    """One worker's program of STEPS steps of all rules.
 
     What a rule is refused for is put into `errors`, so that the others are tested.
     """
 
-    def one(t, x, states, updates, values, grads):
+    def one(t, x, updates, values, grads):
         found = {}
         for name in names:
             tx = make(name, lay.axis)
@@ -69,7 +71,7 @@ def many_steps(lay, names, errors):
                 return (t + 1, optax.apply_updates(x, moved), state), None
 
             try:
-                state = states[name] if states else tx.init(x)
+                state = tx.init(x)
                 (end, *found[name]), _ = jax.lax.scan(body, (t, x, state), (updates, values, grads))
             except Exception as error:
                 errors[name] = error
@@ -85,7 +87,7 @@ def compiled(layout):
     with jax.enable_x64(COMPILED[layout]):
         lay = HERE[layout](W)
         program = lay.spmd(many_steps(lay, CASES, errors))
-        end, found = program(jnp.int32(0), *lay.put([start(), {}, *rows()]))
+        end, found = program(jnp.int32(0), *lay.put([start(), *rows()]))
         assert int(end) == STEPS
         return jax.tree.map(np.asarray, found), errors
 
@@ -108,26 +110,12 @@ def test_a_scan_over_steps_is_as_many_calls_also_with_64_bits(layout, name):
         np.testing.assert_allclose(got, want, rtol=1e-5, atol=2e-5, err_msg=at)
 
 
-@functools.cache
-def traced(layout, inside):
-    """The errors of tracing a scan of all rules, by name."""
-    lay, errors = HERE[layout](W), {}
-    states = {} if inside else {n: jax.vmap(make(n, lay.axis).init)(start()) for n in PLAIN}
-    program = lay.spmd(many_steps(lay, PLAIN, errors))
-    jax.eval_shape(program, jnp.int32(0), start(), states, *rows())
-    return errors
-
-
-TRACED = [(layout, True) for layout in HERE if layout not in COMPILED]
-TRACED += [(layout, False) for layout in (*COMPILED, "own shard_map")]
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("name", PLAIN)
-@pytest.mark.parametrize(("layout", "inside"), TRACED)
-def test_a_scan_over_steps_is_accepted(layout, inside, name):
-    """With states that are made in the program, or given to it."""
-    check(name, traced(layout, inside))
+@pytest.mark.parametrize(
+    ("name", "layout", "dtypes", "state"), pairwise(PLAIN, HERE, TYPES, ["made inside", "given"])
+)
+def test_a_scan_over_steps_is_accepted_and_keeps_its_types(name, layout, dtypes, state):
+    check_types(name, dtypes, HERE[layout](W), given=state == "given")
 
 
 # What all workers have alike: of x = 1, 2, 3, 4, and the axis.

@@ -13,6 +13,7 @@ from jaxdist import rules
 from tests.layouts import LAYOUTS, NUM_WORKERS
 from tests.oracles import delayed as delayed_oracles
 from tests.oracles import rules as oracles
+from tests.pairwise import FULL
 
 STEPS, LR = 20, 0.1
 HALVES = {8: [[0, 1, 2, 3], [4, 5, 6, 7]], 4: [[0, 1], [2, 3]]}
@@ -138,7 +139,7 @@ QUICK = ("1 device x 8",)
 
 def names(layout):
     first, *others = LAYOUTS
-    if layout == first:
+    if layout == first or FULL:
         return list(cases(8))
     skipped = {name for i, name in enumerate(IN_TURN) if others[i % len(others)] != layout}
     return [name for name in cases(8) if name not in skipped]

@@ -10,6 +10,7 @@ import optax
 import pytest
 
 from jaxdist import rules
+from tests.layouts import LAYOUTS
 from tests.rules.cases import (
     CASES,
     PERIOD,
@@ -21,45 +22,54 @@ from tests.rules.cases import (
     start,
 )
 
+# The types of parameters and of updates, and whether 64 bits are enabled.
+TYPES = {
+    "float32": (jnp.float32, jnp.float32, False),
+    "bfloat16 parameters": (jnp.bfloat16, jnp.float32, False),
+    "bfloat16 updates": (jnp.float32, jnp.bfloat16, False),
+    "float32 with x64": (jnp.float32, jnp.float32, True),
+    "float64": (jnp.float64, jnp.float64, True),
+}
+
 
 def types(tree):
-    return jax.tree.map(lambda x: (x.shape, x.dtype, x.weak_type), tree)
+    return jax.tree.map(lambda x: (x.shape, x.dtype, x.weak_type), jax.tree.map(jax.typeof, tree))
 
 
-def scanned(tx, x, updates):
-    """The types of one worker's (x, state), before and after a scan, and of what it is moved by."""
-    types_of = []
+def check_types(name, dtypes, lay, given=False):
+    """Traces a scan over steps, in which parameters and state must keep their types.
 
-    def one(x, update, value):
+    The state is made inside the program, or `given` to it.
+    """
+    params, updates, x64 = TYPES[dtypes]
+    tx, seen = make(name, lay.axis), []
+
+    def one(t, x, state, update, value):
         def body(carry, t):
             x, state = carry
             moved, state = tx.update(update, state, x, step=t, **extra(update, value))
-            types_of.append({m.dtype for m in jax.tree.leaves(moved)})
+            seen.append({m.dtype for m in jax.tree.leaves(moved)})
             return (optax.apply_updates(x, moved), state), None
 
-        first = x, tx.init(x)
-        return first, jax.lax.scan(body, first, jnp.arange(2))[0]
+        first = x, state if given else tx.init(x)
+        last = jax.lax.scan(body, first, t + jnp.arange(2, dtype=t.dtype))[0]
+        assert types(last) == types(first)
+        return t, last
 
-    # as losses are, under 64 bits of that many
-    first, last = jax.eval_shape(jax.vmap(one, axis_name="w"), x, updates, np.ones(W))
-    return types(first), types(last), types_of[-1]
+    with jax.enable_x64(x64):
+        x, losses = start(dtype=params), np.ones(W)  # with x64 the losses have 64 bits
+        state = jax.eval_shape(jax.vmap(tx.init), x) if given else ()
+        jax.eval_shape(lay.spmd(one), jnp.int32(0), x, state, start(dtype=updates), losses)
+        if rule_of(name) != "average_gradients" or params == updates:
+            assert seen[-1] == {jnp.promote_types(params, updates)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("params", "updates"),
-    [
-        (jnp.float32, jnp.float32),
-        (jnp.float64, jnp.float64),
-    ],
-    ids=lambda dtype: jnp.dtype(dtype).name,
-)
-@pytest.mark.parametrize("name", CASES)
-def test_with_64_bits_states_updates_and_parameters_keep_their_types(name, params, updates):
-    with jax.enable_x64(True):
-        first, last, moved = scanned(make(name), start(dtype=params), start(dtype=updates))
-        assert last == first
-        assert moved == {jnp.dtype(params)}
+@pytest.mark.parametrize("dtypes", [dtypes for dtypes in TYPES if dtypes != "float32"])
+@pytest.mark.parametrize("name", [name for name in CASES if name not in PLAIN])
+def test_options_of_rules_keep_the_types(name, dtypes):
+    """The rules themselves meet every type and layout in test_layouts.py."""
+    check_types(name, dtypes, LAYOUTS["own vmap"](W))
 
 
 def mean_after_a_sync(dtype, updates, name, **hyper):
@@ -110,22 +120,6 @@ def test_bfloat16_updates_on_float32_parameters_change_nothing_of_a_sync(name):
     want, _ = after_a_sync(jnp.float32, jnp.float32)[name]
     assert {m.dtype for m in jax.tree.leaves(moved)} == {jnp.dtype(jnp.float32)}
     chex.assert_trees_all_close(got, want, rtol=0, atol=1e-6)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("params", "updates"),
-    [(jnp.bfloat16, jnp.float32), (jnp.float32, jnp.bfloat16)],
-    ids=lambda dtype: jnp.dtype(dtype).name,
-)
-@pytest.mark.parametrize("name", CASES)
-def test_states_and_parameters_keep_their_types_whatever_those_of_the_updates(
-    name, params, updates
-):
-    first, last, moved = scanned(make(name), start(dtype=params), start(dtype=updates))
-    assert last == first
-    if rule_of(name) != "average_gradients":
-        assert moved == {jnp.promote_types(params, updates)}
 
 
 def test_a_rule_made_within_a_trace_takes_concrete_numbers():
