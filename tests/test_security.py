@@ -88,7 +88,8 @@ def test_no_code_runs_what_it_reads():
     ]
     assert len(files) > 100
     found = {str(file.relative_to(ROOT)): dangers(file.read_text()) for file in files}
-    assert {name: what for name, what in found.items() if what} == {}
+    fixed = {"jaxdist/_compat/modules.py": ["compile"]}  # its own statement, for `python -m`
+    assert {name: what for name, what in found.items() if what} == fixed
 
 
 # Checkpoints --------------------------------------------------------------------------------------
