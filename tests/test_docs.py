@@ -115,7 +115,7 @@ def test_every_rule_is_in_the_table_of_situations_and_has_its_cost():
 
 
 def test_every_part_of_a_configuration_is_in_the_table_of_parts():
-    _, _, table = text_of("docs/command_line.md").partition("| part | factories |\n")
+    _, _, table = text_of("docs/command_line.md").partition("| Component | Choices |\n")
     rows = re.findall(r"^\| ([\w, ]+) \| (.*) \|$", table.partition("\n\n")[0], re.MULTILINE)
     shown = {slot: re.findall(r"`(\w+)`", row) for slots, row in rows for slot in slots.split(", ")}
     assert shown.keys() == SLOTS.keys()
@@ -284,7 +284,7 @@ def test_nothing_is_installed_by_a_name_that_no_registry_has():
 @pytest.mark.parametrize("command", commands())
 def test_every_flag_of_a_command_exists(command, monkeypatch, tmp_path):
     module, *given = shlex.split(command)
-    if given[-1:] == ["..."]:
+    if command.endswith(("...", ".NAME", "--template NAME")):
         return
     parse = argparse.ArgumentParser.parse_known_args
 

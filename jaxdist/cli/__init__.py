@@ -2,7 +2,6 @@
 
 import argparse
 import contextlib
-import dataclasses
 import os
 import shutil
 import sys
@@ -177,7 +176,7 @@ def load(
     """
     config = recipes.load(name, rule, algorithm)
 
-    from jaxdist.config import read_component
+    from jaxdist.config import override, read_component
 
     read = [read_component(part) for part in parts]
     for slot, _ in read:
@@ -185,7 +184,7 @@ def load(
             old_flags.repeated(f"--with {slot}=...", times)
         if {"rule": rule, "algorithm": algorithm}.get(slot) is not None:
             raise ValueError(f"--{slot} and --with {slot}=... are given: allowed is one of them")
-    return dataclasses.replace(config, **dict(read))
+    return override(config, **dict(read))
 
 
 def single(flag: str, given: Sequence[str]) -> str | None:
@@ -295,8 +294,8 @@ def clean_errors(traceback: bool) -> Iterator[None]:
             "interrupted: the same command resumes from the last checkpoint, if any",
             file=sys.stderr,
         )
-        if (multihost := sys.modules.get("jaxdist.training.multihost")) is not None:
-            multihost.leave(130)  # the others are not waited for
+        if (joined := sys.modules.get("jaxdist.training.multihost")) is not None:
+            joined.leave(130)  # the others are not waited for
         raise SystemExit(130) from None
     except Exception as error:
         from jaxdist.config import own

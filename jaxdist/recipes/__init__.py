@@ -151,14 +151,8 @@ def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "
 
 
 def _of_old_name(old: "Recipe", rule: str | None, algorithm: str | None) -> "Config":
-    from jaxdist.config import read_component
-
-    parts: dict[str, Any] = dict(read_component(part) for part in old.parts)
-    config = dataclasses.replace(load(old.config, old.rule), **parts)
-    for flag, value in old.options:
-        slot, option = flag.split(".")
-        changed = dataclasses.replace(getattr(config, slot), **{option: value})
-        config = dataclasses.replace(config, **{slot: changed})
+    parts = dict(part.split("=", 1) for part in old.parts)
+    config = load(old.config, old.rule, **parts, **dict(old.options))
     return _with_rule(_with_algorithm(config, algorithm, {}), rule, _module(old.config).rules)
 
 
@@ -173,21 +167,20 @@ def _with_algorithm(
     config = dataclasses.replace(config, algorithm=made)
     if made == component("algorithm", "none"):
         return config
-    none = {"rule": component("rule", "average_gradients"), "shards": component("shards", "iid")}
-    return dataclasses.replace(config, **none)
+    rule, shards = component("rule", "average_gradients"), component("shards", "iid")
+    return dataclasses.replace(config, rule=rule, shards=shards)
 
 
 def _with_rule(config: "Config", rule: str | None, settings: Mapping[str, Any]) -> "Config":
     if rule is None:
         return config
-    from jaxdist.config import read_component
+    from jaxdist.config import override, read_component
     from jaxdist.rules import row
 
     _, made = read_component(f"rule={rule}", settings)
     config = dataclasses.replace(config, rule=made)
     if row(made.factory).momentum and config.optimizer.options().get("momentum"):
-        optimizer = dataclasses.replace(config.optimizer, momentum=0.0)
-        return dataclasses.replace(config, optimizer=optimizer)
+        return override(config, optimizer={"momentum": 0.0})
     return config
 
 
