@@ -111,6 +111,8 @@ def on_page_markdown(markdown, page, config, files):
     """Lets links from documents to the repository's files lead to those of the site."""
     up = "../" * page.file.src_uri.count("/")
     there = "|".join(map(re.escape, ELSEWHERE))
+    if page.file.src_uri == "CONTRIBUTING.md":
+        return markdown.replace("](docs/", "](")
     if page.file.src_uri.startswith("experiments/"):
         return markdown.replace("](../docs/", "](../")
     return re.sub(rf"\]\(\.\./({there})", rf"]({up}\1", markdown)
