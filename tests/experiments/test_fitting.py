@@ -1,15 +1,39 @@
 """The studies of small networks: they can be tried, go on where they stopped, and tell the mean."""
 
+import dataclasses
 import functools
 import importlib
 import json
 
+import numpy as np
 import pytest
 
 from experiments.studies.common import fitting
 from jaxdist.cli import arguments
+from jaxdist.data import TreeSource
 from tests.data.photos import write_photos
 from tests.experiments.test_train import fails
+
+OWN_DATA = {
+    "clips": "drawn",
+    "confounders": "own",
+    "missing_labels": "data_of",
+    "noise": "own",
+    "saliency_audit": "own",
+}
+"""The function that gives a study its data, where `--smoke` leaves these as large as they are."""
+
+
+def fewer(make):
+    """`make`, with 64 examples left in each part of its data set."""
+
+    @functools.cache
+    def small(*args):
+        whole = make(*args)
+        cut = lambda part: TreeSource(part[np.arange(64) * len(part) // 64])
+        return dataclasses.replace(whole, train=cut(whole.train), test=cut(whole.test))
+
+    return small
 
 
 @pytest.mark.slow
@@ -30,6 +54,8 @@ from tests.experiments.test_train import fails
 )
 def test_a_study_can_be_tried_and_does_nothing_twice(study, row, tmp_path, capsys, monkeypatch):
     run = importlib.import_module(f"experiments.studies.{study}.run")
+    if name := OWN_DATA.get(study):
+        monkeypatch.setattr(run, name, fewer(getattr(run, name)))
     words = ["--workdir", str(tmp_path), "--seeds", "0", "--smoke", "--rows", row]
     run.main(words)
     found = json.loads((tmp_path / f"{study}.json").read_text())

@@ -1,8 +1,8 @@
 """Programs of TPU slices and of H100s, compiled by their own compilers; run where these are.
 
 libtpu (0.2 GB) is no part of the test environment, as every process that finds it asks for TPUs
-first and says on its standard error that there are none; `.ci/run` installs it after the other
-tests and runs these. The CUDA packages take 4 GB, and are left to who has them.
+first and says on its standard error that there are none; `.ci/run` installs it into an environment
+of its own and runs these. The CUDA packages take 4 GB, and are left to who has them.
 """
 
 import importlib.util

@@ -106,6 +106,7 @@ def test_a_mean_gradient_of_nobody_is_forgotten(name):
 PULLED_BY = {"losses": ("lsgd",), "gradients": ("mgrawa", "lgrawa")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "name"),
     [(k, n) for k, which in PULLED_BY.items() for n in CASES if rule_of(n) in which],
@@ -128,6 +129,7 @@ def test_nobody_to_be_pulled_to_is_no_pull(kind, name):
             np.testing.assert_allclose(weight.sum(0), 1, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [n for n in CASES if rule_of(n) == "al_dsgd"])
 def test_without_a_loss_nobody_is_a_leader_but_the_worker_itself(name):
     _, state = story("losses")[BAD.stop]

@@ -184,6 +184,7 @@ def test_accumulated_gradients_count_as_one_step_of_a_rule():
     assert np.ptp(whole[1]) < 1e-6 < np.ptp(whole[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_the_state_after_some_steps_is_of_the_same_kind_as_at_the_start(name):
     first, last = begin()[name], calls()[1][name]
