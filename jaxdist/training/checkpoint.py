@@ -5,6 +5,7 @@ import functools
 import gc
 import json
 import logging
+import re
 import sys
 import time
 import zlib
@@ -43,8 +44,8 @@ OF_ELASTIC = ("workers", "base_workers", "rescale")
 
 _NOTE = {"config": dict, "digest": list, "workers": int, "log": dict}
 
-_LOST = ("DATA_LOSS", "OUT_OF_RANGE", "NOT_FOUND")
-"""TensorStore's status codes for a file that is corrupt, truncated or missing."""
+_LOST = re.compile(r"^(DATA_LOSS|OUT_OF_RANGE|NOT_FOUND)|ZSTD_decompress|Truncated Zstd")
+"""How TensorStore reports a file that is corrupt, truncated or missing."""
 
 log = logging.getLogger(__name__)
 
@@ -219,7 +220,8 @@ class Checkpoints:
                 f"It is damaged: move it out of {self._directory.name}/ to {instead}"
                 if _is_damage(error, folder / item)
                 else "It may be intact, so keep it: check that its files are readable, and that "
-                "the model, optimizer and rule are the ones that saved it"
+                "the model, optimizer and rule are the ones that saved it. A copy of the workdir "
+                f"without it would {instead}"
             )
             reason = next(iter(str(error).splitlines()), type(error).__name__)
             raise ValueError(
@@ -237,7 +239,7 @@ def _is_damage(error: BaseException | None, item: Path) -> bool:
     while error is not None:
         if isinstance(error, _DamagedError | json.JSONDecodeError | UnicodeDecodeError):
             return True
-        if str(error).startswith(_LOST):
+        if _LOST.search(str(error)):
             return True
         error = error.__cause__ or error.__context__
     return False

@@ -255,9 +255,11 @@ def truncate(checkpoint):
 
 
 def flip_a_bit(checkpoint):
-    path = largest(checkpoint / "state")
+    """In an array: the index nodes that follow the arrays in a file may never be read."""
+    arrays = lambda path: len(path.read_bytes().partition(bytes.fromhex("0cdb20de"))[0])
+    path = max((checkpoint / "state").glob("ocdbt.process_0/d/*"), key=arrays)
     content = bytearray(path.read_bytes())
-    content[len(content) // 2] ^= 1
+    content[arrays(path) // 2] ^= 1
     path.write_bytes(content)
 
 
