@@ -64,6 +64,7 @@ def test_every_package_of_the_train_extra_is_recognised():
     plain = lambda name: re.match(r"[\w-]+", name)[0].lower().replace("_", "-")
     provided = importlib.metadata.packages_distributions()
     known = {plain(each) for module in names.EXTRAS["train"] for each in provided[module]}
+    known |= {*map(plain, project["dependencies"])}  # the extra may narrow their versions
     assert {*map(plain, project["optional-dependencies"]["train"])} <= known
     assert names.missing_extra(ModuleNotFoundError(name="a_module_of_the_user")) is None
 
