@@ -14,14 +14,15 @@ STEPS, CUT = 16, 8
 
 _SHORT = f"--steps {STEPS} --checkpoint_every {CUT} --log_every 4 --eval_every 0 --no-progress"
 _MLP = "--workers 4 --model.widths 4"
-_STREAMING = "--rule.period 6 --rule.fragments 3 --rule.delay 1"  # one is in flight at the cut
+# The two releases split this model differently, and one fragment is in flight at the cut.
+_STREAMING = "--workers 2 --model.widths 4 4 --rule.period 6 --rule.fragments 3 --rule.delay 1"
 _TRANSFORMER = "--workers 2 --batch_size 2 --rule.period 3 --model.width 8 --model.depth 1"
 
 _COMMANDS = {
     "0.1.0": {
         "transformer": f"train --config transformer_diloco {_TRANSFORMER} --learning_rate 0.1 "
         "--with optimizer=sgd",  # Adam magnifies rounding in the key bias, whose gradient is 0
-        "streaming": f"train --config digits_streaming_diloco {_MLP} {_STREAMING} "
+        "streaming": f"train --config digits_streaming_diloco {_STREAMING} "
         "--rule.compress top_k(fraction=0.5)",
         "noloco": f"train --config digits_noloco {_MLP} --rule.period 2",
         "ad_psgd": f"train --config digits_ad_psgd {_MLP}",
@@ -29,7 +30,7 @@ _COMMANDS = {
         "sweep": f"sweep --configs digits_slowmo --seeds 0 {_MLP} --rule.period 3",
     },
     "0.2.0": {
-        "streaming": f"train --config digits --rule streaming_diloco {_MLP} {_STREAMING}",
+        "streaming": f"train --config digits --rule streaming_diloco {_STREAMING}",
         "noloco": f"train --config digits --rule noloco {_MLP} --rule.period 2",
         "clients": "train --config federated_digits --algorithm scaffold --model.widths 4 "
         "--federated.cohort 2 --federated.local_epochs 1 --federated.store clients.bin",

@@ -287,9 +287,7 @@ def change_a_total(checkpoint):
 def test_damaged_checkpoint(damage, half, capfd):
     damage(half / "checkpoints" / "5")
     before = snapshot(half)
-    message = (
-        f"checkpoint {half}/checkpoints/5 cannot be restored .* damaged: move .* from step 3"
-    )
+    message = f"checkpoint {half}/checkpoints/5 cannot be restored .* damaged: move .* from step 3"
     with pytest.raises(ValueError, match=message):
         train(full_run(), half, progress=False)
     assert snapshot(half) == before
