@@ -32,7 +32,7 @@ nav:
       - Large models: long_models.md
       - Flat minima: flatness.md
       - Federated learning: federated.md
-      - Non-IID partitions: clients.md
+      - Non-IID client data: clients.md
       - Continual learning: continual.md
       - Active learning: active.md
       - Distillation: distillation.md
