@@ -64,7 +64,7 @@ def test_rounds(whole):
         assert lines[-1]["strangers"][seed] == strangers
         assert lines[-1]["accuracy"][seed] > 0.7
     times = [json.loads(line) for line in (folder / loop.SECONDS).read_text().splitlines()]
-    assert [{*line} for line in times] == [{"step", "fit"}] + 4 * [
+    assert [{*line} for line in times] == [{"step", "fit", "jaxdist_format"}] + 4 * [
         {"step", "look", "select", "fit"}
     ]
     assert learners.make_fit(LEARNER)._cache_size() == 1  # compiled once for all rounds
