@@ -33,9 +33,12 @@ def available() -> dict[str, str]:
         >>> available()["digits_mgrawa"]
         'MGRAWA on the bundled digits: 8 workers, a multilayer perceptron.'
     """
-    files = sorted(file for file in _FOLDER.glob("*.py") if file.stem not in _SHARED)
-    docs = {file.stem: ast.get_docstring(ast.parse(file.read_text())) or "" for file in files}
+    docs = {file.stem: ast.get_docstring(ast.parse(file.read_text())) or "" for file in _files()}
     return {name: doc.partition("\n")[0] for name, doc in docs.items()}
+
+
+def _files() -> list[Path]:
+    return sorted(file for file in _FOLDER.glob("*.py") if file.stem not in _SHARED)
 
 
 def load(name: str | Path, rule: Any = None, algorithm: Any = None, **overrides: Any) -> "Config":
@@ -189,7 +192,7 @@ def _module(name: str) -> ModuleType:
         from jaxdist.config import own  # JAX, which --list does without
 
         return own.run(name)
-    if name not in (names := available()):
+    if name not in (names := [file.stem for file in _files()]):
         if file := old_configs.own_file(name):
             return _module(file)
         from jaxdist.names import nearest
