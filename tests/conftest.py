@@ -11,6 +11,7 @@ import importlib.metadata
 import os
 import runpy
 import shutil
+import signal
 import sys
 import tempfile
 from pathlib import Path
@@ -50,6 +51,8 @@ def pytest_sessionstart():
     pytest captures no output here, so if XLA aborts on a flag, its message reaches the terminal.
     """
     jax.devices()
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # in the background of a shell script
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # or tests of Ctrl-C would hang
 
 
 @pytest.hookimpl(wrapper=True)
