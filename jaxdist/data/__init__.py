@@ -25,6 +25,7 @@ from jaxdist.data.files import idx, npz, text
 from jaxdist.data.folder import FolderSource, image_folder
 from jaxdist.data.gaussian_classes import gaussian_classes
 from jaxdist.data.image_table import image_table
+from jaxdist.data.images import Fit
 from jaxdist.data.interfaces import RandomSource, SlowSource, Source
 from jaxdist.data.label_noise import (
     FlippedLabels,
@@ -83,6 +84,7 @@ __all__ = [
     "SHARDS",
     "ArraySource",
     "Dataset",
+    "Fit",
     "FlippedLabels",
     "FolderSource",
     "ListSource",

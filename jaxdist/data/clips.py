@@ -115,7 +115,9 @@ class ClipSource:
         return len(self.labels)
 
     def __getitem__(self, indices: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        clips = self._threads.map(lambda i: np.array(_open(self._files[i])), indices.tolist())
+        clips = self._threads.map(
+            lambda i: np.array(_open(self._files[i])), np.asarray(indices).tolist()
+        )
         return np.stack(clips), self.labels[indices]
 
 

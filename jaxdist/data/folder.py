@@ -168,7 +168,7 @@ class FolderSource:
             OSError: if a file cannot be read.
         """
         each = [None] * len(indices) if draws is None else draws
-        images = self._threads.map(self._image, indices.tolist(), each)
+        images = self._threads.map(self._image, np.asarray(indices).tolist(), each)
         return np.stack(images), self.labels[indices]
 
     def file(self, index: int) -> Path:

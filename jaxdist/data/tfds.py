@@ -133,7 +133,7 @@ class RecordSource:
         examples = self._read(indices)
         stored = [example[self._image_key] for example in examples]
         each = [None] * len(stored) if draws is None else draws
-        images = self._threads.map(self._image, indices.tolist(), stored, each)
+        images = self._threads.map(self._image, np.asarray(indices).tolist(), stored, each)
         return np.stack(images), self._classes(examples)
 
     @functools.cached_property
@@ -156,7 +156,7 @@ class RecordSource:
         return np.split(np.arange(len(self)), range(1024, len(self), 1024))
 
     def _read(self, indices: np.ndarray) -> list[dict[str, Any]]:
-        return self._records.__getitems__(indices.tolist())
+        return self._records.__getitems__(np.asarray(indices).tolist())
 
     def _classes(self, examples: list[dict[str, Any]]) -> np.ndarray:
         return np.array([example[self._label_key] for example in examples], np.int32)

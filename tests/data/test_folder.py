@@ -39,7 +39,8 @@ def test_a_folder_is_read_as_it_lies(photos):
     for image, (label, i) in zip(x, [(1, 6), (0, 0), (1, 1)], strict=True):
         stored = (photos / "train" / f"class{label}" / f"image{i}.JPEG").read_bytes()
         np.testing.assert_array_equal(image, Fit(3, 16)(stored))
-    everything, _ = dataset.train[np.arange(12)]
+    everything, _ = dataset.train[range(12)]
+    np.testing.assert_array_equal(dataset.train[[11, 0, 6]][0], x)
     np.testing.assert_allclose(dataset.mean, everything.mean((0, 1, 2)) / 255, rtol=1e-6)
     copy = pickle.loads(pickle.dumps(dataset.train))
     np.testing.assert_array_equal(copy[np.arange(12)][0], everything)
