@@ -133,3 +133,6 @@ def report(summary: Mapping[str, Any], workdir: Path, headline: "Headline") -> N
     console.print()
     for name, value in rows.items():
         console.print(Text.assemble((f"{name:20}", "bold"), value))
+    if len(workers) > 1 and not summary["bytes_sent_per_worker"]:
+        advice = "train for more steps, or lower --rule.period"
+        print(f"warning: the workers never communicated; {advice}", file=sys.stderr)

@@ -16,7 +16,8 @@ import pytest
 import jaxdist
 from jaxdist import names
 from jaxdist.__main__ import COMMANDS, main
-from jaxdist.cli import Parser
+from jaxdist.cli import Parser, train
+from jaxdist.tasks import ACCURACY
 
 ROOT = Path(__file__).parents[2]
 
@@ -119,3 +120,13 @@ def test_an_elastic_launch_checks_the_installed_train_command(command, capsys):
 def test_a_launched_jaxdist_is_this_installation(monkeypatch):
     monkeypatch.setenv("PATH", "")
     assert Parser().command(["jaxdist", "train"]) == [sys.executable, "-m", "jaxdist", "train"]
+
+
+@pytest.mark.parametrize(
+    ("workers", "sent", "warned"), [(2, 0, True), (2, 8, False), (1, 0, False)]
+)
+def test_a_run_without_any_sync_says_so(workers, sent, warned, capsys):
+    summary = dict.fromkeys(["test_accuracy", "test_loss", "consensus_distance", "seconds"], 1.0)
+    summary |= {ACCURACY.workers: [1.0] * workers, "bytes_sent_per_worker": sent, "steps": 1}
+    train.report(summary, Path("run"), ACCURACY)
+    assert ("never communicated" in capsys.readouterr().err) == warned
