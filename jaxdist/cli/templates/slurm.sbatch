@@ -2,7 +2,7 @@
 # Trains on several nodes by SLURM, one process per GPU. From the folder that holds .venv:
 #
 #   jaxdist launch --template slurm.sbatch > slurm.sbatch
-#   sbatch slurm.sbatch runs/a --config cifar10 --rule lgrawa --workers 8
+#   sbatch slurm.sbatch runs/a --config cifar10 --rule lgrawa --workers 0
 #
 # The first argument is the run's folder; the others go to `jaxdist train`.
 #
