@@ -49,6 +49,7 @@ def order(lowered):
     return re.sub("s+", "s", "".join(LETTERS[name] for name in found))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("devices", [8, 4, 2])
 @pytest.mark.parametrize("rule", LATE)
 def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
@@ -59,6 +60,7 @@ def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
     jax.tree.map(np.testing.assert_array_equal, spanning.compile()(*given), plain.compile()(*given))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("devices", [4, 2])
 @pytest.mark.parametrize("rule", LATE)
 def test_joined_a_launch_is_one_sum_of_the_same_numbers(rule, devices):

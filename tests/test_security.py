@@ -217,6 +217,7 @@ def test_odd_notes(tmp_path, trained, marker, change):
         train(tiny_run(steps=2), copy, progress=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "words"),
     [
@@ -246,6 +247,7 @@ def test_odd_metadata(tmp_path, trained, marker, name, words):
 ODD = ["[]", '"steps"', "3", '{"config": 3}', '{"config": {}}', "not JSON"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ODD)
 def test_odd_configuration_of_a_run(tmp_path, trained, text):
     copy = tmp_path / "copy"

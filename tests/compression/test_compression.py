@@ -408,6 +408,7 @@ def test_with_error_feedback_what_is_sent_averages_to_the_true_mean(name):
     assert apart[-1] < 0.6 * apart[STEPS // 4 - 1]  # as 1 / t
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["int8", "bf16"])
 def test_without_feedback_the_mean_is_near_the_true_one(name):
     x, history = repeated_means("8 devices x 1", 8)

@@ -202,6 +202,7 @@ def test_seeds_at_once_are_seeds_one_by_one():
     np.testing.assert_allclose(both.losses[1:], alone.losses, rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_joint_training_goes_on_with_earlier_heads():
     """Those of the first task, which plain training leaves alone once it has ended."""
     assert METHODS["joint"]().stream is cumulative

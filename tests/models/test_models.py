@@ -192,7 +192,7 @@ def test_options_are_typed_and_described(name):
         assert option.kind is inspect.Parameter.KEYWORD_ONLY
         assert option.default is not inspect.Parameter.empty
         assert option.annotation is not inspect.Parameter.empty
-        assert re.search(rf"^        {option.name}: \S", factory.__doc__, re.MULTILINE)
+        assert re.search(rf"^    {option.name}: \S", inspect.getdoc(factory), re.MULTILINE)
 
 
 @pytest.mark.slow

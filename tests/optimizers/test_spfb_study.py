@@ -57,8 +57,9 @@ def test_the_experiment_runs(tmp_path, monkeypatch, capsys):
 
 @pytest.mark.parametrize("wrong", [["--passes", "0"], ["--workdir", "/dev/null/x"]])
 def test_the_experiment_refuses(wrong, tmp_path, capsys):
+    workdir = [] if "--workdir" in wrong else ["--workdir", str(tmp_path)]
     with pytest.raises(SystemExit) as stopped:
-        logistic.main(["--workdir", str(tmp_path), *wrong])
+        logistic.main([*workdir, *wrong])
     assert stopped.value.code == 2
     assert wrong[0] in capsys.readouterr().err
 

@@ -36,7 +36,9 @@ def test_a_function_of_ones_own_is_a_row_without_facts():
         return rules.local_sgd(axis, period=period)
 
     try:
-        assert rules.row("mine") == rules.Rule(mine)
+        row = rules.row("mine")
+        assert row == rules.Rule(mine, asks=row.asks)
+        assert row.asks(row.options()) == ()
         assert rules.row("mine").barrier(component("rule", "mine", period=3).options()) == 3
         assert rules.compose(optax.sgd(0.1), "mine", "w").init(PARAMS)
     finally:

@@ -231,6 +231,7 @@ def test_probes_in_parallel_are_the_same_probes(network):
     np.testing.assert_allclose(found[0], found[1], rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_on_a_linear_model_the_two_curvatures_agree(network):
     _, _, data, _ = network
     problem, params = Problem(lambda params, x: x @ params["w"]), {"w": jnp.ones((3, 3))}

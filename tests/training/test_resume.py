@@ -204,6 +204,7 @@ def test_a_run_that_never_trained_is_in_nobodys_way(tmp_path):
     assert not list((tmp_path / "tensorboard").iterdir())
 
 
+@pytest.mark.slow
 def test_without_checkpoints_a_finished_run_is_protected(whole, tmp_path):
     workdir = Path(shutil.copytree(whole[0], tmp_path / "run"))
     shutil.rmtree(workdir / "checkpoints")
@@ -310,6 +311,7 @@ def test_workdir_that_cannot_be_written(below, tmp_path):
     assert snapshot(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_config_that_is_no_json(half):
     (half / "config.json").write_text("{")
     before = snapshot(half)
