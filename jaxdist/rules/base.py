@@ -136,7 +136,7 @@ def rule(
     "local" it is no local step: the updates are taken for zero and the counter stands still.
 
     The parts see the real floating-point leaves only, see `rules.leaves`; a tree without any is
-    left alone. Raises ValueErrors for a complex leaf, and for updates that are the gradient.
+    left alone. Raises a ValueError for updates that are the gradient.
 
     Args:
         init: gives the state at the start, with `count` and `metrics`.

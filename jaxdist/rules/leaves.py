@@ -2,6 +2,7 @@
 
 A rule sees the leaves of real floating-point numbers. Integers, booleans and keys are carried along
 as they are: they stand in its trees as `optax.MaskedNode`, like what `optax.masked` hides.
+A complex leaf is seen as a real one with a last axis of two, for its real and imaginary parts.
 """
 
 from typing import Any
@@ -24,17 +25,16 @@ def floats(params: Tree, tree: Tree, name: str) -> Tree:
         name: what `tree` is called, for the error.
 
     Raises:
-        ValueError: if the structures or shapes differ, or a leaf of the parameters is complex.
+        ValueError: if the structures or shapes differ.
     """
 
     def one(path, p, x):
         if _hidden(p):
             return p
         if jnp.iscomplexobj(p):
-            raise ValueError(
-                f"the leaf {path_name(path)!r} of type {p.dtype}: allowed for rules are real "
-                f"numbers; keep real and imaginary parts in leaves of their own"
-            )
+            p, x = _pairs(p), _pairs(x)
+        elif jnp.iscomplexobj(x) and jnp.shape(p) == (*jnp.shape(x), 2):  # p is in pairs already
+            x = _pairs(x)
         if jnp.shape(x) != jnp.shape(p):
             raise ValueError(
                 f"{name} of shape {list(jnp.shape(x))} at the leaf {path_name(path)!r}: allowed is "
@@ -57,7 +57,17 @@ def floats(params: Tree, tree: Tree, name: str) -> Tree:
 
 def with_floats(tree: Tree, new: Tree) -> Tree:
     """`tree` with the leaves of `new` where that has some."""
-    return jax.tree.map(lambda n, x: x if _hidden(n) else n, new, tree, is_leaf=_hidden)
+
+    def one(n, x):
+        if _hidden(n):
+            return x
+        return n if jnp.shape(n) == jnp.shape(x) else jax.lax.complex(n[..., 0], n[..., 1])
+
+    return jax.tree.map(one, new, tree, is_leaf=_hidden)
+
+
+def _pairs(x: Any) -> jax.Array:
+    return jnp.stack([jnp.real(x), jnp.imag(x)], -1)
 
 
 def own(state: Tree, params: Tree) -> Tree:

@@ -163,11 +163,29 @@ def test_average_gradients_leaves_out_gradients_of_integers():
     np.testing.assert_allclose(jax.vmap(one, axis_name="w")(jnp.array([1.0, 3.0])), [2, 2])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_complex_parameters_are_refused_by_name(name):
+def test_complex_parameters_keep_their_type(name):
     x = {"a": jnp.ones(3), "b": {"phase": jnp.ones(2, jnp.complex64)}}
-    with pytest.raises(ValueError, match=r"phase.*complex64"):
-        make(name).init(x)
+    assert kinds(trace(make(name), x)) == stacked_kinds(x)
+
+
+@pytest.mark.parametrize("name", ["average_gradients", "local_sgd", "mgrawa", "diloco", "dpsgd"])
+def test_complex_parameters_move_as_their_two_parts_do(name):
+    period = {} if name in ("average_gradients", "dpsgd") else {"period": 1}
+    tx = rules.compose(optax.sgd(0.5), name, "w", **period)
+
+    def step(g):
+        x = jnp.zeros_like(g)
+        return tx.update(g, tx.init(x), x, step=0, grad=g)[0]
+
+    step = jax.jit(jax.vmap(step, axis_name="w"))
+    parts = np.random.default_rng(0).normal(size=(4, 3, 2)).astype(np.float32)
+    gradient = parts @ np.array([1, 1j], np.complex64)
+    found = step(gradient)
+    np.testing.assert_allclose(found, np.asarray(step(parts)) @ [1, 1j], rtol=1e-6)
+    if name == "local_sgd":
+        np.testing.assert_allclose(found[0], -0.5 * gradient.mean(0), rtol=1e-6)
 
 
 def test_the_stacked_view_knows_both_parts_of_complex_numbers():
