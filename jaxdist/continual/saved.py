@@ -64,7 +64,8 @@ def write(path: Path, tree: object, digest: str, identity: Mapping[str, Any] | N
     """
     leaves = {str(number): np.asarray(x) for number, x in enumerate(jax.tree.leaves(tree))}
     about = formats.stamped("continual", {"digest": digest, "identity": json.dumps(identity)})
-    np.savez(stream := io.BytesIO(), **about | leaves)
+    arrays: dict[str, Any] = about | leaves
+    np.savez(stream := io.BytesIO(), **arrays)
     files.write_atomically(path, stream.getvalue())
 
 
