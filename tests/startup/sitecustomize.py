@@ -56,10 +56,15 @@ def _as_it_is(compilation_cache):
 
 
 def _one_context(mlir):
-    """A thread keeps its MLIR context. Making one is a fifth of the cost of a small program."""
+    """A thread keeps its MLIR context. Making one is a fifth of the cost of a small program.
+
+    A program that is compiled while another is being lowered gets its own, or it would end up
+    inside the other.
+    """
     make = mlir.make_ir_context
     of_thread = functools.cache(lambda thread: make())
-    mlir.make_ir_context = lambda: of_thread(threading.get_ident())
+    idle = lambda: mlir.ir.Context.current is None
+    mlir.make_ir_context = lambda: of_thread(threading.get_ident()) if idle() else make()
 
 
 def _drawn_if_asked(loop):

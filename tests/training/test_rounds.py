@@ -7,7 +7,7 @@ import jax
 import numpy as np
 import pytest
 
-from jaxdist import Workers
+from jaxdist import Workers, formats
 from jaxdist.training import train
 from jaxdist.training.advance import make_advance
 from jaxdist.training.due import traffic_of
@@ -52,7 +52,7 @@ def apart(lines):
     """The distances looked at around syncs, not all of which rounds show; and the other lines."""
     looks = ("consensus_before_sync", "consensus_after_sync")
     looked = {(x["step"], name): x[name] for x in lines for name in looks if name in x}
-    rest = [{name: x[name] for name in x if name not in looks} for x in lines]
+    rest = [{name: x[name] for name in x if name not in (*looks, formats.KEY)} for x in lines]
     return looked, [x for x in rest if "consensus_distance" in x]
 
 
