@@ -206,12 +206,12 @@ def test_digits_train_with(rule, tmp_path, capsys, request):
     if drawn:
         request.getfixturevalue("with_plots")
     command = ["--config", "digits", "--rule", rule, "--workdir", str(tmp_path)]
-    train.main([*command, "--steps", "3", "--no-progress"])
+    train.main([*command, "--steps", "3", "--model.widths", "16", "--no-progress"])
     summary = json.loads((tmp_path / "summary.json").read_text())
     assert summary["steps"] == 3
     assert 0 <= summary["test_accuracy"] <= 1
     config = recipes.load(str(tmp_path / "config.json"))
-    assert config == dataclasses.replace(recipes.load("digits", rule), steps=3)
+    assert config == recipes.load("digits", rule, steps=3, model={"widths": (16,)})
     run = build(config)
     assert summary["bytes_sent_per_worker"] == loop.traffic_of(run).bytes_sent(0, 3)
     said = capsys.readouterr().out

@@ -41,7 +41,8 @@ def found(*words):
 @pytest.mark.slow
 def test_all_rules_on_a_slice():
     """None sends at a local step; nothing goes between slices where there is one."""
-    reports = found("--config", "digits", "--rule", *rules.RULES, "--on", "v5e:2x4")
+    small = "--model.widths", "16"  # fewer leaves to compile
+    reports = found("--config", "digits", "--rule", *rules.RULES, "--on", "v5e:2x4", *small)
     assert len(reports) == len(rules.RULES)
     for report in reports:
         programs = report["programs"]
