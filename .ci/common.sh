@@ -1,6 +1,6 @@
 # Shared by .ci/test and .ci/run: timed headings, a scratch folder and one background job.
 
-# pip compiles no bytecode, so Python must keep what it compiles for the processes that follow.
+# uv compiles no bytecode, so Python must keep what it compiles for the processes that follow.
 unset PYTHONDONTWRITEBYTECODE
 # Tracing and compiling allocate many small blocks. Other C libraries ignore this variable.
 export GLIBC_TUNABLES=${GLIBC_TUNABLES-glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000}
@@ -24,7 +24,7 @@ beside() {
   "$@" < /dev/null > "$scratch/output" 2>&1 &
   job=$!
   set +m
-  renice -n 5 -g "$job" > /dev/null 2>&1 || true
+  renice -n 10 -g "$job" > /dev/null 2>&1 || true
 }
 
 # Waits for that command, prints its output, and fails if it failed.

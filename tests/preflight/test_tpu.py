@@ -26,12 +26,12 @@ cuda = pytest.mark.skipif(
 def found(*words):
     """What the command says, in a process of its own, as it changes where JAX looks for devices."""
     done = subprocess.run(
-        [sys.executable, "-m", "experiments.preflight", *words],
+        [sys.executable, "-m", "jaxdist", "preflight", *words],
         cwd=ROOT,
-        env=os.environ | {"JAX_PLATFORMS": "cpu"},
+        env=os.environ | {"JAX_PLATFORMS": "cpu", "TPU_SKIP_MDS_QUERY": "1"},
         capture_output=True,
         text=True,
-        timeout=600,
+        timeout=1500,  # .ci/run gives these tests only the time that the others leave
     )
     assert done.returncode == 0, done.stderr[-3000:]
     return json.loads(done.stdout.splitlines()[-1])
