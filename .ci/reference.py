@@ -111,7 +111,9 @@ def on_page_markdown(markdown, page, config, files):
     """Lets links from documents to the repository's files lead to those of the site."""
     up = "../" * page.file.src_uri.count("/")
     there = "|".join(map(re.escape, ELSEWHERE))
-    if page.file.src_uri == "CONTRIBUTING.md":
+    if page.file.src_uri == "changelog.md":
+        markdown = (ROOT / "CHANGELOG.md").read_text()
+    if page.file.src_uri in ("CONTRIBUTING.md", "changelog.md"):
         return markdown.replace("](docs/", "](")
     if page.file.src_uri.startswith("experiments/"):
         return markdown.replace("](../docs/", "](../")

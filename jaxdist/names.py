@@ -155,6 +155,7 @@ def install(extra: str) -> str:
         return f'pip install -e ".[{extra}]" (in a checkout of jaxdist)'
     url = origin["url"]
     if vcs := origin.get("vcs_info"):
+        url = url.replace("file:///", "file://localhost/")  # older pips need a host after git+
         url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
     return f"pip install {shlex.quote(f'jaxdist[{extra}] @ {url}')}"
 

@@ -240,17 +240,21 @@ class Read(Exception):  # noqa: N818, no error: the command line was read
     pass
 
 
+MODULE = r"(?:python3? -m (?=experiments)|(?=jaxdist\.cli\.))(.*)$"
+
+
 def commands():
     """Every command of the documents, as its module and arguments."""
     found = {}
     for path in DOCUMENTS:
         text = path.read_text()
         blocks = "\n".join(body for _, _, body in FENCED.findall(text)).replace("\\\n", " ")
-        spans = re.findall(r"`((?:python -m|jaxdist) [^`]+)`", FENCED.sub("", text).replace("\n", " "))
+        prose = FENCED.sub("", text).replace("\n", " ")
+        spans = re.findall(r"`((?:python -m|jaxdist) [^`]+)`", prose)
         for line in [*blocks.splitlines(), *spans]:
             for part in re.split(r"&&| -- ", line):
                 part = re.sub(r"(^|[ /])jaxdist (?=[a-z]+ -|export \S)", r"\1jaxdist.cli.", part)
-                if command := re.search(r"(?:python3? -m (?=experiments)|(?=jaxdist\.cli\.))(.*)$", part):
+                if command := re.search(MODULE, part):
                     words = re.split(r" [#>|] ", command[1])[0].split()
                     found.setdefault(" ".join(words), path.name)
     return found

@@ -23,7 +23,7 @@ def test_the_first_workers_of_a_document_may_be_on_many_devices(path):
     said = []
     runner = doctest.DocTestRunner(optionflags=doctest.NORMALIZE_WHITESPACE, verbose=False)
     result = runner.run(examples, out=said.append)
-    assert result.attempted > 8
+    assert result.attempted == text.count("\n>>> ") > 0
     assert not result.failed, "".join(said)
 
 
