@@ -131,6 +131,6 @@ def training(folder):
             words = path.read_bytes()
         except OSError:
             continue
-        if str(folder).encode() in words and b"experiments.train" in words:
+        if str(folder).encode() in words and b"jaxdist\0train" in words:
             found.append(int(path.parent.name))
     return found
