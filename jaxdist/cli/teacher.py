@@ -10,7 +10,7 @@ import argparse
 import hashlib
 import signal
 import sys
-import threading
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -85,11 +85,11 @@ def add_listening(parser: argparse.ArgumentParser) -> None:
 
 def until_stopped() -> None:
     """Returns on SIGTERM or Ctrl-C."""
-    stopped = threading.Event()
+    received: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stopped.set())
-    while not stopped.wait(3600):
-        pass
+        signal.signal(number, lambda n, _: received.append(n))
+    while not received:
+        time.sleep(0.1)  # a handler runs only when this thread wakes
 
 
 def _serve(arguments: argparse.Namespace) -> None:

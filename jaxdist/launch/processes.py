@@ -22,6 +22,10 @@ JOIN = signal.SIGUSR1
 
 _TOGETHER = 1.0  # seconds in which processes that are killed together end
 
+# Python runs a signal handler only when the main thread wakes. A signal that arrives just before a
+# wait begins, or at another thread, does not end that wait, so no wait is longer than this.
+_WAKE = 0.25
+
 
 class Launcher:
     """Runs a command in several processes, each in a process group of its own.
@@ -129,11 +133,10 @@ class Launcher:
         self._deadline: float | None = None
         while self._running:
             try:
-                now = time.monotonic()
-                left = None if self._deadline is None else max(0, self._deadline - now)
-                event = self._events.get(timeout=left)
+                event = self._events.get(timeout=_WAKE)
             except queue.Empty:
-                self._kill(f"{_names(self._running)} did not end within {self._allowed:g} s")
+                if self._deadline is not None and time.monotonic() >= self._deadline:
+                    self._kill(f"{_names(self._running)} did not end within {self._allowed:g} s")
                 continue
             if isinstance(event, signal.Signals):
                 self._signalled(event)

@@ -47,7 +47,7 @@ def serve(coordinator, seconds, serves):
 
     with Teacher(slowly, serves, coordinator=coordinator):
         while True:
-            signal.pause()
+            time.sleep(0.1)
 
 
 _CONTEXT = multiprocessing.get_context("forkserver")

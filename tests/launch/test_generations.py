@@ -25,7 +25,7 @@ GENERATION = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 print("one of", os.environ["JAX_NUM_PROCESSES"], flush=True)
-time.sleep(300)
+for _ in range(6000): time.sleep(0.05)  # a long sleep can miss a signal that comes as it begins
 """
 
 

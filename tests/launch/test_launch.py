@@ -25,12 +25,14 @@ signal.signal(signal.SIGINT, signal.SIG_IGN)
 print("ready", os.getpid(), flush=True)
 time.sleep(300)
 """
+# Short sleeps: a signal that arrives just before a sleep is handled only when that sleep ends.
 PATIENT = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(print("saved")))
 signal.signal(signal.SIGHUP, lambda *_: sys.exit(9))
-print("ready", os.getpid(), flush=True)
-time.sleep(300)
+signal.signal(signal.SIGINT, lambda *_: sys.exit(130))
+os.write(1, b"ready %d\\n" % os.getpid())
+for _ in range(6000): time.sleep(0.05)
 """
 
 
@@ -269,7 +271,7 @@ def test_termination_lets_them_save(number):
     with running(2, PATIENT) as (launcher, _):
         launcher.send_signal(number)
         output, errors = launcher.communicate(timeout=SECONDS)
-        assert launcher.returncode == 0
+        assert launcher.returncode == 0, output + errors
     assert sorted(output.splitlines()) == ["[0] saved", "[1] saved"]
     assert errors == f"launch: {number.name}, passed on to processes 0, 1\n"
 
@@ -284,8 +286,7 @@ def test_termination_is_bounded():
 
 def test_interrupt():
     """Ctrl-C reaches every process, and is no failure to restart after."""
-    code = PATIENT.replace("time.sleep(300)", "\ntry: time.sleep(300)\nexcept: sys.exit(130)")
-    with running(2, code, "--restarts", "3") as (launcher, _):
+    with running(2, PATIENT, "--restarts", "3") as (launcher, _):
         launcher.send_signal(signal.SIGINT)
         assert launcher.wait(SECONDS) == 130
 
