@@ -8,13 +8,16 @@ import jax.numpy as jnp
 from jaxdist.checks import check_integer
 
 
-def normalize(x: jax.Array, mean: tuple[float, ...], std: tuple[float, ...]) -> jax.Array:
-    """Brings pixels to mean 0 and deviation 1: (x / 255 - mean) / std, per channel.
+def normalize(
+    x: jax.Array, mean: tuple[float, ...], std: tuple[float, ...], scale: float = 255.0
+) -> jax.Array:
+    """Brings inputs to mean 0 and deviation 1: (x / scale - mean) / std, per channel or feature.
 
     Args:
-        x: pixels 0..255 of any type, `[..., C]`; with mean () (tokens) it is returned as it is.
-        mean: mean of the training pixels in [0, 1], C numbers.
+        x: pixels or features of any type, `[..., C]`; with mean () (tokens) it is not changed.
+        mean: mean of the training inputs divided by `scale`, C numbers.
         std: their standard deviation, C numbers.
+        scale: 255 for pixels from 0 to 255; 1 for images in [0, 1] and for features.
 
     Returns:
         float32 of x's shape.
@@ -35,7 +38,7 @@ def normalize(x: jax.Array, mean: tuple[float, ...], std: tuple[float, ...]) -> 
         )
     shape = (1,) * (x.ndim - 1) + (len(mean),)
     mean, std = (jnp.asarray(value, jnp.float32).reshape(shape) for value in (mean, std))
-    return (x.astype(jnp.float32) / 255 - mean) / std
+    return (x.astype(jnp.float32) / scale - mean) / std
 
 
 def make_augment(

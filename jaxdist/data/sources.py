@@ -22,11 +22,16 @@ class Dataset:
         input_shape: shape of one x: (H, W, C) for images, (T, H, W, C) for clips, (T,) for tokens,
             (D,) for tables.
         num_classes: number of classes, the size of the vocabulary, or of the numbers to predict.
-        mean: mean of the training pixels in [0, 1], per channel; () where nothing is normalised.
-        std: their standard deviation, per channel; () as well.
+        mean: mean of the training inputs divided by `scale`, per channel or feature; () where
+            nothing is normalised.
+        std: their standard deviation, per channel or feature; () as well.
         heads: the name and the number of classes of each column of y `[B, H]`, where an example has
             several classes; their sum is `num_classes`.
         bytes_per_token: bytes of the test text over its tokens, 0 where they are not known.
+        scale: what inputs are divided by before `mean` and `std` apply: 255 for pixels from 0 to
+            255, and 1 for images in [0, 1] and for tables.
+        class_names: the name of each class, by index; () where classes have no names.
+        feature_names: the name of each column of a table's x; () where they have no names.
 
     Raises:
         ValueError: if images in memory have labels above the classes, or the test examples have
@@ -41,6 +46,9 @@ class Dataset:
     std: tuple[float, ...] = ()
     heads: tuple[tuple[str, int], ...] = ()
     bytes_per_token: float = 0.0
+    scale: float = 255.0
+    class_names: tuple[str, ...] = ()
+    feature_names: tuple[str, ...] = ()
 
     def __post_init__(self):
         if self.heads and (total := sum(dict(self.heads).values())) != self.num_classes:

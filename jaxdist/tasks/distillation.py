@@ -79,7 +79,7 @@ def distillation(
 
     def of_batch(params, state, batch, key):
         x, y, soft = _checked(batch)
-        inputs = normalize(x, dataset.mean, dataset.std)
+        inputs = normalize(x, dataset.mean, dataset.std, dataset.scale)
         logits, state = model.apply(params, state, inputs, True, key)
         check_labels(logits, y, dataset.num_classes)
         known, taught = soft["known"], {k: v for k, v in soft.items() if k != "known"}

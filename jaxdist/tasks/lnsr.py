@@ -80,7 +80,7 @@ def lnsr(
         value, (new, metrics) = plain.loss(params, state, batch, key)
         of_layers, of_noise = jax.random.split(key)
         chain = chain_of(params, state, of_layers)
-        h = normalize(batch[0], dataset.mean, dataset.std)
+        h = normalize(batch[0], dataset.mean, dataset.std, dataset.scale)
         for name in names[:first]:
             h = chain[name](h)
         cost = penalty({name: chain[name] for name in names[first:]}, h, of_noise)

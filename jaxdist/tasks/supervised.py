@@ -43,7 +43,7 @@ def supervised(
     """
 
     def inputs(batch):
-        return normalize(batch[0], dataset.mean, dataset.std)
+        return normalize(batch[0], dataset.mean, dataset.std, dataset.scale)
 
     def forward(params, state, batch, key):
         return model.apply(params, state, inputs(batch), True, key)
