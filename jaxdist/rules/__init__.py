@@ -11,12 +11,13 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 import optax
 
 from jaxdist._compat import rules as old_rules
 from jaxdist.collectives import Axis
 from jaxdist.names import lookup
-from jaxdist.rules import averaging, grawa, leader
+from jaxdist.rules import averaging, diagnostics, grawa, leader
 from jaxdist.rules.al_dsgd import al_dsgd
 from jaxdist.rules.averaging import (
     average_gradients,
@@ -203,6 +204,8 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
 
     Warns:
         UserWarning: if a transformation comes after a rule, or `optax.MultiSteps` is around one.
+            For a stacked state outside `jit`, also if the GRAWA weights have concentrated on a few
+            workers.
     """
     check_order(state)
     values = {}
@@ -212,6 +215,9 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
             while (unique := name if number == 1 else f"{name} ({number})") in values:
                 number += 1
             values[unique] = value
+    if _on_this_host(values) and _is_stacked(state):
+        for problem in diagnostics.problems(values):
+            warnings.warn(problem, stacklevel=2)
     return values
 
 
@@ -261,6 +267,23 @@ def center(state: optax.OptState) -> optax.Params | None:
     only with prox > 0.
     """
     return next((c for c in _fields(state, "center") if jax.tree.leaves(c)), None)
+
+
+def _on_this_host(tree: Any) -> bool:
+    """Whether all values can be read here: none is traced, described or on another host."""
+    return all(
+        isinstance(x, np.ndarray | np.generic)
+        or (
+            isinstance(x, jax.Array)
+            and not isinstance(x, jax.core.Tracer)
+            and x.is_fully_addressable
+        )
+        for x in jax.tree.leaves(tree)
+    )
+
+
+def _is_stacked(state: Any) -> bool:
+    return any(np.ndim(r.count) == 1 for r in jax.tree.leaves(state, is_leaf=is_rule) if is_rule(r))
 
 
 def _holds_rule(state: Any, last: bool = False) -> bool:

@@ -1,5 +1,6 @@
 """MGRAWA and LGRAWA: pulled to a centre that trusts workers in flat regions."""
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple
 
@@ -50,6 +51,7 @@ def mgrawa(
     decay: float | None = None,
     layer_axis: LayerAxis = None,
     compress: str | Compressor | None = None,
+    temperature: float = 1.0,
 ) -> optax.GradientTransformationExtraArgs:
     """MGRAWA: workers are pulled to a mean weighted by inverse gradient norms.
 
@@ -65,8 +67,9 @@ def mgrawa(
     are in float32. A worker whose parameters or norms are not finite has weight 0; if all have,
     nobody is pulled. Sends one all-reduce of d + 1 numbers a sync.
 
-    A worker whose shard has few classes has small training gradients, and so most of the weight,
-    for what it lacks too: where shards differ use "probe".
+    On non-IID data the weights can collapse: a worker with few classes has small gradients, so the
+    centre moves towards it, which makes its gradients smaller still. `rules.metrics` warns of this,
+    and `temperature` prevents it.
 
     Args:
         axis: the workers' axis.
@@ -87,11 +90,14 @@ def mgrawa(
         compress: compression of the difference from the last centre, such as "int8" or
             "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
             all workers must start from the same parameters.
+        temperature: T >= 1, which evens out the weights: they are proportional to A_i^(-1/T). 1 is
+            the paper's rule; other values are our extension. For non-IID data, use 4 with strength
+            1.
 
     Raises:
         ValueError: if `period` < 1, `strength` or `prox` is outside [0, 1], `decay` outside [0, 1),
-            or `norm`, `norm_source` or the compressor unknown; in `init`, if it cannot work on the
-            leaves; in `update`, if the gradient is missing.
+            `temperature` < 1, or `norm`, `norm_source` or the compressor unknown; in `init`, if it
+            cannot work on the leaves; in `update`, if the gradient is missing.
 
     Example:
         >>> import jax, jax.numpy as jnp, jaxdist
@@ -115,7 +121,17 @@ def mgrawa(
 
     means = exchange.means(axis, compress, "levels")
     return _grawa(
-        "mgrawa", axis, period, strength, prox, norm_source, decay, layer_axis, means, model_norm
+        "mgrawa",
+        axis,
+        period,
+        strength,
+        prox,
+        norm_source,
+        decay,
+        layer_axis,
+        means,
+        model_norm,
+        temperature,
     )
 
 
@@ -130,6 +146,7 @@ def lgrawa(
     layer_axis: LayerAxis = None,
     skip_unused: bool = False,
     compress: str | Compressor | None = None,
+    temperature: float = 1.0,
 ) -> optax.GradientTransformationExtraArgs:
     """LGRAWA: like `mgrawa`, with separate averaging weights for each layer.
 
@@ -159,11 +176,14 @@ def lgrawa(
         compress: compression of the difference from the last centre, such as "int8" or
             "top_k(fraction=0.01)" (see `jaxdist.compression`); None disables it. With compression,
             all workers must start from the same parameters.
+        temperature: T >= 1, which evens out the weights: they are proportional to A_i^(-1/T). 1 is
+            the paper's rule; other values are our extension. For non-IID data, use 4 with strength
+            1.
 
     Raises:
         ValueError: if `period` < 1, `strength` or `prox` is outside [0, 1], `decay` outside [0, 1),
-            or `norm_source` or the compressor unknown; in `init`, if it cannot work on the leaves;
-            in `update`, if the gradient is missing.
+            `temperature` < 1, or `norm_source` or the compressor unknown; in `init`, if it cannot
+            work on the leaves; in `update`, if the gradient is missing.
 
     Example:
         >>> import jax, optax, jaxdist
@@ -186,6 +206,7 @@ def lgrawa(
         layer_axis,
         means,
         each,
+        temperature,
         skip_unused,
     )
 
@@ -206,6 +227,7 @@ def _grawa(
     layer_axis,
     means,
     combine,
+    temperature,
     skip_unused=False,
 ):
     base.check_axis(axis)
@@ -216,11 +238,16 @@ def _grawa(
     if decay is None:
         decay = 0.85 if norm_source == "training" else 0.9**8
     checks.check_between("decay", decay, 0, 1 - 1e-9)
+    checks.check_between("temperature", temperature, 1, math.inf)
     keep = base.may_be_positive(prox)
     training = norm_source == "training"
 
     def norms_of(grad):
         return combine(leaf_norms(grad, layer_axis))
+
+    def inverse(norm):
+        u = 1 / jnp.maximum(norm, FLOOR)
+        return u ** (1 / temperature) if base.may_be_positive(temperature - 1) else u
 
     def add_norm(state, grad):
         """A <- decay A + (1 - decay) a;  k <- k + 1."""
@@ -255,7 +282,7 @@ def _grawa(
         corrected = jax.tree.map(lambda A: A / (1 - left), state.norm)
         usable = base.healthy(x) & base.healthy(corrected)
         trusted = lambda A: usable & (A > 0) if skip_unused else usable
-        u = jax.tree.map(lambda A: jnp.where(trusted(A), 1 / jnp.maximum(A, FLOOR), 0), corrected)
+        u = jax.tree.map(lambda A: jnp.where(trusted(A), inverse(A), 0), corrected)
         center, total, memory = means.mean(x, state.memory, extra.step, u)
         metrics = {
             "weight": jax.tree.map(lambda u, t: u / jnp.where(t > 0, t, 1), u, total),

@@ -117,7 +117,7 @@ def lsgd(
         t += 1
 
 
-def _grawa(x0, norms_of, period, strength, prox, source, decay):
+def _grawa(x0, norms_of, period, strength, prox, source, decay, temperature):
     """`norms_of(gradients)` gives a list with, for each leaf, `[W]` or `[W, n]` norms."""
     t, x, k, ema = 0, x0, 0, 0.0
     center = [np.broadcast_to(leaf.mean(0), leaf.shape) for leaf in x0]
@@ -139,7 +139,7 @@ def _grawa(x0, norms_of, period, strength, prox, source, decay):
                 k += 1
             center = []
             for leaf, e in zip(x, ema, strict=True):
-                inverse = 1 / (e / (1 - decay**k))
+                inverse = np.exp(-np.log(e / (1 - decay**k)) / temperature)
                 beta = inverse / inverse.sum(0)
                 beta = beta.reshape(len(leaf), -1)  # one weight a leaf, or one a column
                 center.append(np.broadcast_to((beta * leaf).sum(0), leaf.shape))
@@ -154,7 +154,14 @@ def _list(ema, x):
 
 
 def mgrawa(
-    x0, period, strength, prox, norm="sum_of_leaf_norms", norm_source="training", decay=None
+    x0,
+    period,
+    strength,
+    prox,
+    norm="sum_of_leaf_norms",
+    norm_source="training",
+    decay=None,
+    temperature=1,
 ):
     decay = decay or {"training": 0.85, "probe": 0.43046721}[norm_source]
 
@@ -163,10 +170,12 @@ def mgrawa(
         total = each.sum(0) if norm == "sum_of_leaf_norms" else np.sqrt((each**2).sum(0))
         return [total] * len(grads)
 
-    return _grawa(x0, norms_of, period, strength, prox, norm_source, decay)
+    return _grawa(x0, norms_of, period, strength, prox, norm_source, decay, temperature)
 
 
-def lgrawa(x0, period, strength, prox, norm_source="training", decay=None, slices=None):
+def lgrawa(
+    x0, period, strength, prox, norm_source="training", decay=None, slices=None, temperature=1
+):
     """`slices[l] = (m, n)`: leaf l is m stacked layers of n numbers, each with its own norm."""
     decay = decay or {"training": 0.85, "probe": 0.43046721}[norm_source]
 
@@ -181,7 +190,7 @@ def lgrawa(x0, period, strength, prox, norm_source="training", decay=None, slice
                 out.append(np.linalg.norm(g, axis=1))
         return out
 
-    return _grawa(x0, norms_of, period, strength, prox, norm_source, decay)
+    return _grawa(x0, norms_of, period, strength, prox, norm_source, decay, temperature)
 
 
 def dppf(x0, period, pull, push):

@@ -49,10 +49,13 @@ def cases(num):
         "lsgd, groups": ("lsgd", leader | local | {"groups": HALVES[num]}),
         "lsgd, uneven groups": ("lsgd", leader | local | {"groups": UNEVEN[num]}),
         "mgrawa": ("mgrawa", grawa),
-        "mgrawa, l2": ("mgrawa", grawa | {"norm": "l2", "prox": 0.0}),
+        "mgrawa, l2": ("mgrawa", grawa | {"norm": "l2", "prox": 0.0, "temperature": 4.0}),
         "mgrawa, probe": ("mgrawa", grawa | {"norm_source": "probe"}),
         "lgrawa": ("lgrawa", grawa),
-        "lgrawa, probe": ("lgrawa", grawa | {"norm_source": "probe", "decay": 0.7}),
+        "lgrawa, probe": (
+            "lgrawa",
+            grawa | {"norm_source": "probe", "decay": 0.7, "temperature": 2},
+        ),
         "lgrawa, layer_axis": (
             "lgrawa",
             grawa | {"layer_axis": layers},
