@@ -18,7 +18,7 @@ from jaxdist import checks, collectives
 from jaxdist.checks import check_above, check_integer
 from jaxdist.collectives import Axis
 from jaxdist.rules import base
-from jaxdist.steps import when
+from jaxdist.steps import current, when
 from jaxdist.trees import wide
 
 Tree = Any
@@ -173,7 +173,7 @@ def _attack(axis, period, workers, craft: Craft) -> optax.GradientTransformation
             raise ValueError(
                 "params=None: allowed for an attack is tx.update(updates, state, params)"
             )
-        step, does = state.count if step is None else step, base.parts(only)
+        step, does = current(step, state.count), base.parts(only)
         new = step % period == 0
         start = jax.tree.map(lambda p, s: jnp.where(new, p.astype(s.dtype), s), params, state.start)
         if does.sync:

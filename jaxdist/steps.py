@@ -19,6 +19,32 @@ Tree = Any
 _STEP: contextvars.ContextVar[int | None] = contextvars.ContextVar("step", default=None)
 
 
+def current(step: Any, count: jax.Array) -> Any:
+    """The step of an update as an integer: the extra argument `step`, or `count` if that is None.
+
+    Raises:
+        ValueError: if `step` is a fraction, or a float too narrow to count steps.
+
+    Example:
+        >>> current(3.0, jnp.int32(7)), current(None, jnp.int32(7)).item()
+        (3, 7)
+    """
+    if step is None:
+        return count
+    dtype = jnp.result_type(step)
+    if not jnp.issubdtype(dtype, jnp.floating):
+        return step
+    if dtype.itemsize < 4:
+        raise ValueError(
+            f"step has type {dtype}, which cannot count steps exactly; pass an integer"
+        )
+    if isinstance(step, jax.core.Tracer):
+        return lax.convert_element_type(step, jnp.int32)
+    if not float(step).is_integer():
+        raise ValueError(f"step must be a whole number, got {step}")
+    return int(step)
+
+
 def when(
     due: traffic.Due | None, step: jax.Array, then: Callable, otherwise: Callable, *operands: Tree
 ) -> Tree:

@@ -201,9 +201,10 @@ class Workers:
         def block(shared, *stacked):
             if k == 1:
                 shared, out = fn(shared, *jax.tree.map(lambda x: x[0], stacked))
-                return shared, jax.tree.map(lambda x: x[None], out)
+                return shared, jax.tree.map(lambda x: jnp.asarray(x)[None], out)
             in_axes = (None, *[0] * len(stacked))
-            return jax.vmap(fn, in_axes, out_axes=(None, 0), axis_name="local")(shared, *stacked)
+            each = jax.vmap(fn, in_axes, out_axes=(None, 0), axis_name="local", axis_size=k)
+            return each(shared, *stacked)
 
         def program(shared, *stacked):
             for number, tree in enumerate(stacked, 1):

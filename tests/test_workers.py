@@ -127,3 +127,12 @@ def test_results_take_the_memory_of_what_is_not_used():
     stale = pool.put(np.zeros((2, 1000), np.float32))
     memory = launch.lower(0, stale, stale).compile().memory_analysis()
     assert memory.alias_size_in_bytes == 4 * 1000
+
+
+@pytest.mark.parametrize("devices", [1, 2, 4])
+def test_spmd_takes_python_numbers_and_no_per_worker_arguments(devices):
+    made = Workers.create(4, devices=jax.devices()[:devices])
+    shared, (constant, index) = made.spmd(lambda t: (2, (1.5, t + collectives.index(made.axis))))(
+        10
+    )
+    assert (shared, constant.tolist(), index.tolist()) == (2, [1.5] * 4, [10, 11, 12, 13])

@@ -12,6 +12,7 @@ from jaxdist.collectives import Axis
 from jaxdist.flatness import base, noise
 from jaxdist.rules import leaves
 from jaxdist.rules.base import PARTS, check_axis, parts
+from jaxdist.steps import current
 from jaxdist.trees import Count, vary, wide
 
 
@@ -111,7 +112,7 @@ def entropy_sgd(
     def local_entropy(updates, count, params, /, grad_fn=None, step=None, **_):
         base.check_given("entropy_sgd", params, grad_fn)
         updates, params = base.arrays((updates, params))
-        step = count if step is None else step
+        step = current(step, count)
         key = base.step_key(seed, axis, step)
         pull = jnp.minimum(gamma_max, gamma * (1.0 + scoping) ** step)
         x = wide(params)

@@ -13,6 +13,7 @@ from jaxdist.flatness import base, noise
 from jaxdist.flatness.base import LOOPS, NOISE, Loop, Loss, Oracle
 from jaxdist.flatness.noise import SCALES, FilterAxis, Scale
 from jaxdist.rules.base import PARTS, check_axis, may_be_positive, parts
+from jaxdist.steps import current
 from jaxdist.trees import Count, once
 
 
@@ -191,7 +192,7 @@ def lpf(
     def filtered(updates, count, params, /, grad_fn=None, step=None, **_):
         base.check_given("lpf", params, grad_fn)
         updates, params = base.arrays((updates, params))
-        step = count if step is None else step
+        step = current(step, count)
         key = base.step_key(seed, axis, step)
         sample_params = perturbed(params, key, step)
         sample = lambda i: (None, base.arrays(grad_fn(sample_params(i), i)))

@@ -10,7 +10,7 @@ from jaxdist import checks, collectives
 from jaxdist.checks import check_integer
 from jaxdist.collectives import Axis
 from jaxdist.rules import base, leaves
-from jaxdist.steps import when
+from jaxdist.steps import current, when
 from jaxdist.trees import Tree, wide
 
 
@@ -224,7 +224,7 @@ def autodrop(
         given, (updates, params) = updates, jax.tree.map(jnp.asarray, (updates, params))
         updates = leaves.floats(params, updates, "updates")
         params = leaves.floats(params, params, "params")
-        step, does = state.count if step is None else step, base.parts(only)
+        step, does = current(step, state.count), base.parts(only)
         if does.local:
             updates = jax.tree.map(lambda u: (state.scale * u).astype(u.dtype), updates)
             state = state._replace(count=state.count + 1)

@@ -20,7 +20,7 @@ from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
 from jaxdist.overlapping import LAUNCH, SYNC
 from jaxdist.rules import leaves
-from jaxdist.steps import one_of, when
+from jaxdist.steps import current, one_of, when
 from jaxdist.traffic import Due
 from jaxdist.trees import Count as Count
 from jaxdist.trees import all_hold, wide
@@ -161,7 +161,7 @@ def rule(
         if params is None:
             raise ValueError("params=None: allowed for a rule is tx.update(updates, state, params)")
         does = parts(only)
-        given, before, step = updates, state, state.count if step is None else step
+        given, before, step = updates, state, current(step, state.count)
         seen: Callable[..., Any] = lambda tree, name: (
             tree if tree is None else leaves.floats(params, tree, name)
         )

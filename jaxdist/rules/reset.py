@@ -9,6 +9,7 @@ from jax import lax
 
 from jaxdist.checks import check_integer
 from jaxdist.rules.base import PARTS, parts
+from jaxdist.steps import current
 from jaxdist.trees import Count, vary
 
 
@@ -72,7 +73,7 @@ def reset_every(
         extra |= {"step": step} if step is not None else {}
         inner, local = state.inner, parts(only).local
         if local:  # otherwise a rule's sync without a step, as in rules.base
-            at = state.count if step is None else step
+            at = current(step, state.count)
             like = (inner, updates, params)
             new = optimizer.init(updates if params is None else params)
             fresh = lambda inner: vary(_but_what_stays(inner, new), like)
