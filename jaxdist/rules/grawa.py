@@ -69,7 +69,7 @@ def mgrawa(
 
     On non-IID data the weights can collapse: a worker with few classes has small gradients, so the
     centre moves towards it, which makes its gradients smaller still. `rules.metrics` warns of this,
-    and `temperature` prevents it.
+    and `temperature` counteracts it.
 
     Args:
         axis: the workers' axis.

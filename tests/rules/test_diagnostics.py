@@ -10,6 +10,7 @@ from jaxdist import rules
 from jaxdist.rules import diagnostics
 
 TARGET = np.arange(1.0, 9.0, dtype=np.float32)
+NOISE = np.tile(np.float32([0.01, -0.01]), 400)  # as with mini-batches, no gradient is exactly 0
 
 
 def fit(rule, **hyper):
@@ -17,13 +18,13 @@ def fit(rule, **hyper):
     tx = rules.compose(optax.sgd(0.3), rule, "w", period=4, **hyper)
 
     def worker(mask):
-        def step(carry, _):
+        def step(carry, noise):
             x, state = carry
-            grad = mask * (x - TARGET)
+            grad = mask * (x - TARGET + noise)
             updates, state = tx.update(grad, state, x, grad=grad)
             return (x + updates, state), None
 
-        return jax.lax.scan(step, (jnp.zeros(8), tx.init(jnp.zeros(8))), length=800)[0]
+        return jax.lax.scan(step, (jnp.zeros(8), tx.init(jnp.zeros(8))), NOISE)[0]
 
     x, state = jax.vmap(worker, axis_name="w")(jnp.eye(8))
     return np.asarray(x.mean(0)), state
