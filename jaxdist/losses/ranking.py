@@ -77,14 +77,17 @@ def dcg(scores: jax.Array, grades: jax.Array, where: jax.Array, *, k: int) -> ja
 
         DCG_k = sum_{r=1}^k (2^y_r - 1) / log2(r + 1)
 
+    Documents with equal scores share their mean gain, as in scikit-learn. That is the expected DCG
+    when ties are broken at random, so the order of the documents never matters.
+
     Args:
-        scores: `[..., D]`; of equal ones the first comes first.
+        scores: `[..., D]`.
         grades: y, `[..., D]`.
         where: which documents there are, `[..., D]` bool.
         k: how many count.
 
     Returns:
-        `[...]`.
+        `[...]`; NaN for a list in which a document's score is NaN.
 
     Raises:
         ValueError: if the shapes differ, or k is below 1.
@@ -98,24 +101,29 @@ def dcg(scores: jax.Array, grades: jax.Array, where: jax.Array, *, k: int) -> ja
     """
     _check(scores, grades, where)
     check_integer("k", k, 1)
-    order = jnp.argsort(jnp.where(where, -scores, jnp.inf), axis=-1)[..., :k]
-    gains = jnp.where(where, 2.0 ** jnp.where(where, grades, 0) - 1, 0)
-    gains = jnp.take_along_axis(gains, order, -1)
-    return gains @ (1 / jnp.log2(jnp.arange(gains.shape[-1], dtype=gains.dtype) + 2))
+    scores = jnp.where(where, scores, -jnp.inf)
+    gains = jnp.where(where, 2.0 ** jnp.where(where, grades, 0).astype(float) - 1, 0)
+    top = jax.lax.top_k(scores, min(k, scores.shape[-1]))[0]
+    tied = (top[..., :, None] == scores[..., None, :]) & where[..., None, :]
+    shared = jnp.where(tied, gains[..., None, :], 0).sum(-1) / jnp.maximum(tied.sum(-1), 1)
+    ranks = jnp.broadcast_to(jnp.arange(top.shape[-1], dtype=gains.dtype), top.shape)
+    filled = ranks < where.sum(-1, keepdims=True)
+    total = jnp.where(filled, shared / jnp.log2(ranks + 2), 0).sum(-1)
+    return jnp.where(jnp.isnan(scores).any(-1), jnp.nan, total)
 
 
 def ndcg(scores: jax.Array, grades: jax.Array, where: jax.Array, *, k: int) -> jax.Array:
     """The discounted cumulative gain over that of the best order, see `dcg`.
 
     Returns:
-        `[...]` in [0, 1]; 0 of a list without a grade above 0.
+        `[...]` in [0, 1]; 0 of a list without a grade above 0, and NaN if a score is NaN.
 
     Example:
         >>> s, y = jnp.array([5.0, 4.0, 3.0, 2.0, 1.0]), jnp.array([3, 0, 2, 1, 0])
         >>> round(float(ndcg(s, y, jnp.ones(5, bool), k=4)), 4)
         0.9508
     """
-    best = dcg(grades.astype(scores.dtype), grades, where, k=k)
+    best = dcg(grades.astype(float), grades, where, k=k)
     return dcg(scores, grades, where, k=k) / jnp.where(best > 0, best, 1)
 
 

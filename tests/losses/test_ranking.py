@@ -4,6 +4,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from sklearn.metrics import dcg_score, ndcg_score
 
 from jaxdist.losses import dcg, ndcg, pairwise_logistic, softmax_list
 
@@ -66,10 +67,22 @@ def test_golden():
     assert softmax_list(s, y, whole[:3]) == pytest.approx(1.740939, abs=1e-6)
 
 
-def test_equal_scores_keep_their_order():
-    y = jnp.array([0, 1, 0])
-    assert dcg(jnp.zeros(3), y, jnp.ones(3, bool), k=1) == 0
-    assert dcg(jnp.zeros(3), y, jnp.ones(3, bool), k=9) == pytest.approx(1 / np.log2(3))
+@pytest.mark.parametrize("k", [2, 9])
+def test_ties_are_averaged_as_in_scikit_learn(k):
+    scores = np.round(SCORES)
+    scores[0], scores[1, :3], scores[2, :3] = 0, np.inf, -np.inf
+    found = jax.jit(lambda *args: (dcg(*args, k=k), ndcg(*args, k=k)))(scores, GRADES, THERE)
+    for ours, theirs in zip(found, (dcg_score, ndcg_score), strict=True):
+        for value, s, y, there in zip(ours.tolist(), scores, GRADES, THERE, strict=True):
+            gains, s = [2.0 ** y[there] - 1], [s[there].clip(-99, 99)]
+            assert value == pytest.approx(theirs(gains, s, k=k) if there.any() else 0, rel=1e-5)
+
+
+def test_a_nan_score_makes_its_list_nan():
+    scores = np.array([[np.nan] * 3, [3, 2, np.nan], [3, 2, np.nan]], np.float32)
+    grades, there = np.tile([2, 1, 0], (3, 1)), np.arange(9).reshape(3, 3) < 8
+    found = jax.jit(lambda *args: (dcg(*args, k=1), ndcg(*args, k=1)))(scores, grades, there)
+    np.testing.assert_allclose(found, [[np.nan, np.nan, 3], [np.nan, np.nan, 1]], rtol=1e-6)
 
 
 def test_other_shapes_are_refused():
