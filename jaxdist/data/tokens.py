@@ -1,15 +1,23 @@
-"""Files of tokens, of any size: mapped into memory and cut into sequences."""
+"""Token ids in files of any size, cut into sequences that are read on demand."""
 
+import bisect
+import itertools
+import os
+import re
+from collections import defaultdict
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 import numpy as np
 
-from jaxdist.checks import check_fraction, check_integer, check_least, local_path
+from jaxdist.checks import check_choice, check_fraction, check_integer, check_least
 from jaxdist.data.sources import Dataset
+from jaxdist.data.token_shards import Shard, find_shards, open_shard, raw_shard
 
-_TYPES = {"uint16": "<u2", "uint32": "<u4"}
-_CHUNK = 2**24  # tokens at a time in the one pass over a file
+_CHECKED = 2**22  # ids of each part that are checked at the start
+_CHECKED_PER_SHARD = 2**12  # at least
+_HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|test|dev|eval)(?![a-z])", re.IGNORECASE)
 
 
 def tokens(
@@ -21,57 +29,171 @@ def tokens(
     test_path: str | None = None,
     test_fraction: float = 0.01,
     bytes_per_token: float = 0.0,
+    format: Literal["auto", "raw"] = "auto",
 ) -> Dataset:
-    """A file of token ids for next-token prediction, with the documents packed end to end.
+    """Token ids for next-token prediction, with the documents packed end to end.
 
-    The file holds nothing but unsigned little-endian integers, as `numpy.tofile` writes them, each
-    document with the token that ends it. It is cut into windows that overlap by one token, across
-    the ends of documents, so that each token but the first is predicted once; what does not fill a
-    window is dropped. Windows are read when a batch needs them. Once, at the start, the whole file
-    is read to check its ids, if its type can hold larger ones than the vocabulary.
+    A file holds raw little-endian ids as `numpy.tofile` writes them, a `.npy` array, an llm.c shard
+    or a Megatron `.bin` with its `.idx`. Several files form one stream, in the order of their
+    names. The stream is cut into windows that overlap by one token, across the ends of documents
+    and files, so that each token but the first is predicted once; what does not fill a window is
+    dropped. Windows are read when a batch needs them. Ids are checked against the vocabulary in a
+    sample at the start, and in every batch.
 
     Args:
-        path: token file to train on.
+        path: token file to train on, or a folder or glob pattern of such shards.
         length: tokens per sequence, T.
-        dtype: integer type of the ids in the file.
-        vocabulary: vocabulary size, at least that of the tokenizer that wrote the file.
-        test_path: separate token file for testing; None holds out the end of `path`.
+        dtype: integer type of raw ids. With format "auto", a header or the content can overrule it.
+        vocabulary: vocabulary size, at least that of the tokenizer that wrote the files.
+        test_path: token file, folder or pattern for testing, whose files are left out of a folder
+            or pattern in `path`; None holds out the end of `path`.
         test_fraction: fraction of `path` held out for testing if there is no `test_path`, between 0
             and 1.
         bytes_per_token: mean bytes per token of the test text, used to report bits per byte. 0
             omits that metric.
+        format: "auto" recognises each file's format and integer type by its content; "raw" reads
+            the whole file as ids of `dtype`.
 
     Raises:
-        ValueError: if a file is missing, its size is no multiple of the type's, an id is not in the
-            vocabulary, it is too short for a sequence in each part, or an option is out of range.
+        ValueError: if a file is missing, damaged or in another format, an id is not in the
+            vocabulary, there are too few tokens for a sequence in each part, or an option is out of
+            range.
     """
     for name, value, least in (("length", length, 1), ("vocabulary", vocabulary, 2)):
         check_integer(name, value, least)
     check_fraction("test_fraction", test_fraction, "(0, 1)")
-    if dtype not in _TYPES:
-        raise ValueError(f"dtype={dtype!r}: allowed are {' and '.join(map(repr, _TYPES))}")
+    if dtype not in ("uint16", "uint32"):
+        raise ValueError(f"dtype={dtype!r}: allowed are 'uint16' and 'uint32'")
     check_least("bytes_per_token", bytes_per_token)
-    number = _checked("path", path, dtype, vocabulary)
-    cut = number if test_path is not None else number - round(test_fraction * number)
-    parts = {"path": TokenFile(local_path("path", path), dtype, length, 0, cut)}
+    check_choice("format", format, ("auto", "raw"))
+
+    def source(files: list[Path]) -> TokenStream:
+        if format == "raw":
+            shards = [raw_shard(file, dtype) for file in files]
+        else:
+            shards = [open_shard(file, dtype, vocabulary) for file in files]
+        stream = TokenStream(shards, length, vocabulary=vocabulary)
+        stream.check_sample()
+        return stream
+
+    path = os.fspath(path)
+    files = find_shards("path", path)
     if test_path is None:
-        parts["test_fraction"] = TokenFile(local_path("path", path), dtype, length, cut, number)
+        _check_one_split(path, files)
+        whole = source(files)
+        cut = whole.stop - round(test_fraction * whole.stop)
+        train = TokenStream(whole.shards, length, 0, cut, vocabulary=vocabulary)
+        test = TokenStream(whole.shards, length, cut, vocabulary=vocabulary)
+        test_option = f"{test_fraction=}"
     else:
-        of_test = _checked("test_path", test_path, dtype, vocabulary)
-        file = local_path("test_path", test_path)
-        parts["test_path"] = TokenFile(file, dtype, length, 0, of_test)
-    for name, part in parts.items():
+        test_path = os.fspath(test_path)
+        test_files = find_shards("test_path", test_path)
+        held_out = {file.resolve() for file in test_files}
+        files = [file for file in files if file.resolve() not in held_out] or files
+        _check_one_split(path, files)
+        train, test, test_option = source(files), source(test_files), f"{test_path=}"
+    for option, part in ((f"{path=}", train), (test_option, test)):
         if not len(part):
-            value = {"path": path, "test_path": test_path, "test_fraction": test_fraction}[name]
             raise ValueError(
-                f"{name}={value!r} leaves {part.stop - part.start} tokens: allowed are more than "
+                f"{option} leaves {part.stop - part.start} tokens: allowed are more than "
                 f"length={length} for training and for testing"
             )
-    train, test = parts.values()
     return Dataset(train, test, (length,), vocabulary, bytes_per_token=bytes_per_token)
 
 
-class TokenFile:
+def _check_one_split(path: str, files: list[Path]) -> None:
+    """Refuses a folder or pattern that mixes training shards with validation or test shards."""
+    root = os.path.commonpath([file.absolute() for file in files])
+    marked = [file for file in files if _HELD_OUT.search(os.path.relpath(file, root))]
+    if 0 < len(marked) < len(files):
+        raise ValueError(
+            f"path={path!r} includes {marked[0]}, whose name marks it as held-out data: give it as "
+            f"test_path, or select the training shards with a pattern such as '*train*.bin'"
+        )
+
+
+class TokenStream:
+    """Sequences of T + 1 tokens from shards laid end to end: x is the first T, y the last T.
+
+    Sequence i begins at token `start` + i T. Only what is asked for is read.
+
+    Args:
+        shards: the files, in order.
+        length: T.
+        start: the first token of the part.
+        stop: the token after its last; None for the end of the last shard.
+        vocabulary: reading an id that is not below it raises `ValueError`.
+    """
+
+    def __init__(
+        self,
+        shards: Sequence[Shard],
+        length: int,
+        start: int = 0,
+        stop: int | None = None,
+        *,
+        vocabulary: int = 2**31,
+    ):
+        self.shards, self.length, self.vocabulary = shards, length, vocabulary
+        self._firsts = [0, *itertools.accumulate(shard.count for shard in shards)]
+        self.start, self.stop = start, self._firsts[-1] if stop is None else stop
+
+    def __len__(self) -> int:
+        return max(self.stop - self.start - 1, 0) // self.length
+
+    def __getitem__(self, indices: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        spans, places = defaultdict(list), defaultdict(list)  # by shard
+        for row, index in enumerate(np.asarray(indices).tolist()):
+            if not 0 <= index < len(self):
+                raise IndexError(f"sequence {index} is out of range for {len(self)} sequences")
+            at = first = self.start + self.length * index
+            end = first + self.length + 1
+            while at < end:
+                which = bisect.bisect_right(self._firsts, at) - 1
+                base, until = self._firsts[which], min(end, self._firsts[which + 1])
+                spans[which].append((at - base, until - base))
+                places[which].append((row, slice(at - first, until - first)))
+                at = until
+        rows = np.empty((len(indices), self.length + 1), np.int32)
+        for which, wanted in spans.items():
+            pieces = self._read(self.shards[which], wanted)
+            for place, ids in zip(places[which], pieces, strict=True):
+                rows[place] = ids
+        return rows[:, :-1], rows[:, 1:]
+
+    def check_sample(self) -> None:
+        """Checks the ids of a bounded sample of each shard, which is all of a small corpus.
+
+        Raises:
+            ValueError: if an id is not in the vocabulary.
+        """
+        size = max(_CHECKED // len(self.shards), _CHECKED_PER_SHARD)
+        for shard in self.shards:
+            self._read(shard, shard.sample(size))
+
+    @property
+    def labels(self) -> np.ndarray:
+        """None: the sequences have no classes.
+
+        Raises:
+            ValueError: always.
+        """
+        raise ValueError("tokens have no labels: allowed are shards that need none (iid)")
+
+    def _read(self, shard: Shard, spans: list[tuple[int, int]]) -> list[np.ndarray]:
+        pieces = shard.read(spans)
+        every = np.concatenate(pieces)
+        if every.size and not 0 <= int(every.min()) <= int(every.max()) < self.vocabulary:
+            worst = int(every.argmin() if every.min() < 0 else every.argmax())
+            place = np.concatenate([np.arange(*span) for span in spans])[worst]
+            raise ValueError(
+                f"{shard.file} holds the id {every[worst]} at token {place}, read as "
+                f"{shard.dtype.name}: ids must be from 0 to below vocabulary={self.vocabulary}"
+            )
+        return pieces
+
+
+class TokenFile(TokenStream):
     """Sequences of T + 1 tokens of a part of a file: x is the first T, y the last T.
 
     Sequence i begins at token `start` + i T. Only what is asked for is read.
@@ -84,58 +206,7 @@ class TokenFile:
         stop: the token after its last.
     """
 
-    def __init__(self, file: Path, dtype: str, length: int, start: int, stop: int):
-        self.file, self.dtype, self.length = file, dtype, length
-        self.start, self.stop = start, stop
-        self._map: np.ndarray | None = None
-
-    def __len__(self) -> int:
-        return max(self.stop - self.start - 1, 0) // self.length
-
-    def __getitem__(self, indices: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        if self._map is None:
-            self._map = _mapped(self.file, self.dtype)
-        begin = self.start + self.length * np.asarray(indices, np.int64)
-        rows = self._map[begin[:, None] + np.arange(self.length + 1)].astype(np.int32)
-        return rows[:, :-1], rows[:, 1:]
-
-    def __getstate__(self) -> dict[str, Any]:
-        """Without the map, so that a process that is given it maps the file itself."""
-        return self.__dict__ | {"_map": None}
-
-    @property
-    def labels(self) -> np.ndarray:
-        """None: the sequences have no classes.
-
-        Raises:
-            ValueError: always.
-        """
-        raise ValueError("tokens have no labels: allowed are shards that need none (iid)")
-
-
-def _mapped(file: Path, dtype: str) -> np.ndarray:
-    return np.asarray(np.memmap(file, _TYPES[dtype], mode="r"))
-
-
-def _checked(name: str, path: str, dtype: str, vocabulary: int) -> int:
-    """The number of tokens in a file, all of which are in the vocabulary."""
-    file = local_path(name, path)
-    if not file.is_file():
-        raise ValueError(f"{name}={path!r} is not a file: allowed is a file of {dtype} tokens")
-    size, width = file.stat().st_size, np.dtype(dtype).itemsize
-    if size % width or not size:
-        raise ValueError(
-            f"{name}={path!r} holds {size} bytes: allowed for {dtype} are multiples of {width}, "
-            f"from {width}"
-        )
-    if vocabulary > np.iinfo(dtype).max:
-        return size // width
-    ids = _mapped(file, dtype)
-    for start in range(0, len(ids), _CHUNK):
-        chunk = ids[start : start + _CHUNK]
-        if (top := int(chunk.max())) >= vocabulary:
-            raise ValueError(
-                f"{name}={path!r} holds the id {top} at token {start + int(chunk.argmax())}: "
-                f"allowed are those below vocabulary={vocabulary}"
-            )
-    return len(ids)
+    def __init__(self, file: str | Path, dtype: str, length: int, start: int, stop: int):
+        self.file, self.dtype = Path(file), dtype
+        shard = Shard(self.file, np.dtype(dtype).newbyteorder("<"), stop)
+        super().__init__([shard], length, start, stop)

@@ -2,6 +2,8 @@
 
 import math
 
+import jax.numpy as jnp
+
 from jaxdist.data import Dataset
 from jaxdist.losses import cross_entropy
 from jaxdist.losses.output_regularized import check_labels
@@ -48,13 +50,14 @@ def language_model(model: Model, dataset: Dataset, *, loss: Loss = cross_entropy
 
     def measure(logits, y):
         check_labels(logits, y, dataset.num_classes)
-        return {"accuracy": (logits.argmax(-1) == y).reshape(len(y), -1).mean(1)}
+        correct = (logits.argmax(-1) == y) & ~jnp.isnan(logits).any(-1)  # argmax picks a NaN
+        return {"accuracy": correct.reshape(len(y), -1).mean(1)}
 
     def report(means, count):
         nats = float(means["loss"])
         bits = nats / math.log(2)
         reported = {
-            "perplexity": math.exp(nats) if nats < 700 else math.inf,
+            "perplexity": math.inf if nats >= 700 else math.exp(nats),
             "bits_per_token": bits,
         }
         if dataset.bytes_per_token:
