@@ -1,12 +1,13 @@
 """Clips: drawn ones of digits that move, and folders of one's own."""
 
+import dataclasses
 from pathlib import Path
 
 import numpy as np
 
 from jaxdist.checks import check_integer, check_seed
 from jaxdist.data.bundled import digits
-from jaxdist.data.folder import files_in, sources_in
+from jaxdist.data.class_folders import labelled_files, sources_in
 from jaxdist.data.images import Threads
 from jaxdist.data.interfaces import Source
 from jaxdist.data.sources import Dataset, TreeSource, image_dataset
@@ -63,25 +64,32 @@ def _draw(source: Source, num: int, rng: np.random.Generator) -> TreeSource:
     return TreeSource((images[..., None], classes), classes)
 
 
-def clip_folder(*, path: str, train: str = "train", test: str = "test") -> Dataset:
+def clip_folder(
+    *, path: str, train: str = "train", test: str = "test", legacy_listing: bool = False
+) -> Dataset:
     """A folder of clips: `path/train/CLASS/*.npy` and `path/test/CLASS/*.npy`, as NumPy saves them.
 
     Each file holds the frames of one clip, uint8 `[T, H, W, C]`, and all have one shape. The
     classes are the folders in `path/train`, in the order of their names; folders in them belong to
+    them. Hidden files, tools' folders and files of other types are skipped, and a warning counts
     them. Clips are read when they are asked for; mean and std come from 128 training clips.
 
     Args:
         path: root folder of the data set.
         train: subfolder of `path` with the training clips.
         test: subfolder of `path` with the test clips; their classes must occur in the training set.
+        legacy_listing: list the files as jaxdist 0.2.0 did, for runs of that release: with hidden
+            and tools' folders, and without linked subfolders.
 
     Raises:
         ValueError: if a folder is missing or has no clips, a class has none to train on, a file is
             broken, or clips differ in length or size.
     """
-    make = lambda _, folder, classes: ClipSource(folder, classes)
-    (learned, tested), classes = sources_in(path, {"train": train, "test": test}, make, ENDINGS)
-    return image_dataset(learned, tested, classes, sample=128)
+    make = lambda _, folder, classes: ClipSource(folder, classes, legacy_listing=legacy_listing)
+    parts = {"train": train, "test": test}
+    (learned, tested), classes = sources_in(path, parts, make, ENDINGS, legacy=legacy_listing)
+    dataset = image_dataset(learned, tested, len(classes), sample=128)
+    return dataclasses.replace(dataset, class_names=tuple(classes))
 
 
 class ClipSource:
@@ -90,18 +98,21 @@ class ClipSource:
     Args:
         folder: which holds the folders.
         classes: their names; a clip's class is the place of its folder here.
+        legacy_listing: as of `clip_folder`.
 
     Attributes:
         labels: the class of each clip, `[N]` int32, ascending.
+        skipped: the number of files that are left out, by cause.
 
     Raises:
         ValueError: if a file holds no clip, or one of another shape than the first; it is named.
     """
 
-    def __init__(self, folder: Path, classes: list[str]):
-        files = [sorted(files_in(folder, name, ENDINGS)) for name in classes]
-        self.labels = np.repeat(np.arange(len(classes), dtype=np.int32), [*map(len, files)])
-        self._files = [str(folder / name) for names in files for name in names]
+    def __init__(self, folder: str | Path, classes: list[str], *, legacy_listing: bool = False):
+        files, self.labels, self.skipped = labelled_files(
+            Path(folder), classes, ENDINGS, legacy=legacy_listing
+        )
+        self._files = [str(Path(folder, name)) for name in files]
         self._threads = Threads()
         shapes = self._threads.map(lambda file: _open(file).shape, self._files)
         for file, shape in zip(self._files, shapes, strict=True):
@@ -127,7 +138,7 @@ def _open(file: str) -> np.ndarray:
         clip = np.lib.format.open_memmap(file, mode="r")
     except ValueError as error:
         raise ValueError(f"{file!r} cannot be read as an array of NumPy: {error}") from error
-    if clip.dtype != np.uint8 or clip.ndim != 4:
+    if clip.dtype != np.uint8 or clip.ndim != 4 or not clip.size:
         raise ValueError(
             f"{file!r} is {clip.dtype} {list(clip.shape)}: allowed is a clip, uint8 [T, H, W, C]"
         )

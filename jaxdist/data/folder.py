@@ -1,23 +1,23 @@
 """Folders of images: a folder a part, in it a folder a class, in that its files."""
 
+import dataclasses
 import logging
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
-from jaxdist.checks import local_path
+from jaxdist.data.class_folders import labelled_files, sources_in
 from jaxdist.data.images import Fit, Threads
-from jaxdist.data.interfaces import Source
 from jaxdist.data.sources import Dataset, image_dataset
 
 log = logging.getLogger(__name__)
-S = TypeVar("S", bound=Source)
 
-ENDINGS = (".jpg", ".jpeg", ".png", ".bmp", ".gif")
-"""Of the files that are read, in small or capital letters; others are passed over."""
+_LEGACY_ENDINGS = (".jpg", ".jpeg", ".png", ".bmp", ".gif")
+ENDINGS = (*_LEGACY_ENDINGS, ".tif", ".tiff", ".webp")
+"""Of the files that are read, in small or capital letters; others are skipped and counted."""
 
 _ENDS = {
     b"\xff\xd8\xff": b"\xff\xd9",
@@ -35,12 +35,15 @@ def image_folder(
     random_crop: float | None = 0.08,
     check: bool = True,
     skip_broken: bool = False,
+    legacy_listing: bool = False,
 ) -> Dataset:
     """Colour images in ImageNet's layout: `path/train/CLASS/*.JPEG`, `path/val/CLASS/*.JPEG`.
 
     The classes are the folders in `path/train`, in the order of their names; folders in them belong
-    to them. Images are read and decoded when they are asked for, by a pool of threads, or of
-    processes if the run has them; mean and std come from 1,024 training images.
+    to them. Hidden files, tools' folders such as `__MACOSX`, and files of other types are skipped,
+    and a warning counts them. Images are read and decoded when they are asked for (see `Fit`), by a
+    pool of threads, or of processes if the run has them; mean and std come from 1,024 training
+    images.
 
     Args:
         path: root folder of the data set.
@@ -56,6 +59,8 @@ def image_folder(
             suspicious ones. This opens every file, but finds corrupt images at once.
         skip_broken: replace each corrupt image with the next image of its class, and report how
             many are corrupt. Otherwise a corrupt image is an error.
+        legacy_listing: list the files as jaxdist 0.2.0 did, for runs of that release: with hidden
+            and tools' folders, and without TIFF, WebP and linked subfolders.
 
     Raises:
         ValueError: if a folder is missing or has no images, a class has none to train on, an option
@@ -64,54 +69,17 @@ def image_folder(
     fits = {"train": Fit(3, size, crop_fraction, random_crop), "test": Fit(3, size, crop_fraction)}
 
     def make(part, folder, classes):
-        return FolderSource(folder, classes, fits[part], skip_broken=skip_broken)
+        return FolderSource(
+            folder, classes, fits[part], skip_broken=skip_broken, legacy_listing=legacy_listing
+        )
 
-    (learned, tested), classes = sources_in(path, {"train": train, "test": test}, make, ENDINGS)
+    parts, endings = {"train": train, "test": test}, _LEGACY_ENDINGS if legacy_listing else ENDINGS
+    (learned, tested), classes = sources_in(path, parts, make, endings, legacy=legacy_listing)
     if check:
         learned.check()
         tested.check()
-    return image_dataset(learned, tested, classes, sample=1024)
-
-
-def sources_in(
-    path: str,
-    parts: Mapping[str, str],
-    make: Callable[[str, Path, list[str]], S],
-    endings: tuple[str, ...],
-) -> tuple[list[S], int]:
-    """A source for each part of a folder, and the number of classes, which are folders in "train".
-
-    Args:
-        path: the folder.
-        parts: the folders in it, by the options "train" and "test" that name them.
-        make: `make(part, folder, classes)`, a source of the files in a folder a class.
-        endings: of these files.
-
-    Raises:
-        ValueError: if a folder is missing or without files, or a class has none to train on.
-    """
-    root = local_path("path", path)
-    if not root.is_dir():
-        raise ValueError(f"path={path!r} is not a folder: allowed is one with a folder a class")
-    classes = sorted(
-        entry.name for entry in os.scandir(_inside(root, "train", parts["train"])) if entry.is_dir()
-    )
-    sources = []
-    for option, name in parts.items():
-        part = _inside(root, option, name)
-        if unknown := sorted(
-            e.name for e in os.scandir(part) if e.is_dir() and e.name not in classes
-        ):
-            raise ValueError(f"{option}={name!r}: class {unknown[0]!r} has no training files")
-        sources.append(make(option, part, classes))
-        if not len(sources[-1]):
-            raise ValueError(
-                f"{option}={name!r}: {str(part)!r} holds no file in a folder a class: allowed are "
-                f"those that end in {', '.join(endings)}"
-            )
-    if empty := sorted({*range(len(classes))} - {*sources[0].labels.tolist()}):
-        raise ValueError(f"train={parts['train']!r}: class {classes[empty[0]]!r} has no files")
-    return sources, len(classes)
+    dataset = image_dataset(learned, tested, len(classes), sample=1024)
+    return dataclasses.replace(dataset, class_names=tuple(classes))
 
 
 class Broken(NamedTuple):
@@ -134,16 +102,28 @@ class FolderSource:
         classes: their names; an image's class is the place of its folder here.
         fit: makes a batch's array of a file's bytes.
         skip_broken: whether the next image of the class takes the place of one that is broken.
+        legacy_listing: as of `image_folder`.
 
     Attributes:
         labels: the class of each image, `[N]` int32, ascending.
         broken: the images that were seen to be broken, by index.
+        skipped: the number of files that are left out, by cause.
     """
 
-    def __init__(self, folder: Path, classes: list[str], fit: Fit, *, skip_broken: bool = False):
-        files = [sorted(files_in(folder, name, ENDINGS)) for name in classes]
-        self.labels = np.repeat(np.arange(len(classes), dtype=np.int32), [*map(len, files)])
-        names = [os.fsencode(name) for names in files for name in names]
+    def __init__(
+        self,
+        folder: str | Path,
+        classes: list[str],
+        fit: Fit,
+        *,
+        skip_broken: bool = False,
+        legacy_listing: bool = False,
+    ):
+        folder, endings = Path(folder), _LEGACY_ENDINGS if legacy_listing else ENDINGS
+        files, self.labels, self.skipped = labelled_files(
+            folder, classes, endings, legacy=legacy_listing
+        )
+        names = [os.fsencode(name) for name in files]
         self._names = np.array(names, np.bytes_)  # a tenth of the memory of as many strings
         self._folder, self._fit, self._skip = folder, fit, skip_broken
         self._threads = Threads()
@@ -200,9 +180,11 @@ class FolderSource:
 
     def _suspicious(self, index: int) -> bool:
         with self.file(index).open("rb", buffering=0) as stream:
-            begins = stream.read(4)
+            begins = stream.read(12)
             ends = next((end for start, end in _ENDS.items() if begins.startswith(start)), None)
             size = stream.seek(0, os.SEEK_END)
+            if begins[8:] == b"WEBP":  # whose header has the file's length
+                return int.from_bytes(begins[4:8], "little") + 8 != size
             if ends is None or size < 16:
                 return True
             stream.seek(-len(ends), os.SEEK_END)
@@ -242,20 +224,3 @@ def reason(error: Exception) -> str:
     if type(error).__name__ == "UnidentifiedImageError":  # its message shows an address in memory
         return "of no format that is read"
     return (str(error).splitlines() or [type(error).__name__])[0]
-
-
-def _inside(root: Path, option: str, folder: str) -> Path:
-    part = root / folder
-    if not part.is_dir():
-        there = ", ".join(sorted(entry.name for entry in root.iterdir())[:8]) or "nothing"
-        raise ValueError(f"{option}={folder!r} is no folder in {str(root)!r}, which holds {there}")
-    return part
-
-
-def files_in(folder: Path, name: str, endings: tuple[str, ...]) -> Iterator[str]:
-    """The files of a class that end so, in small or capital letters, as paths in the folder."""
-    for place, _, files in os.walk(folder / name):
-        inside = os.path.relpath(place, folder)
-        for file in files:
-            if file.lower().endswith(endings) and not file.startswith("."):
-                yield os.path.join(inside, file)

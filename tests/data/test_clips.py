@@ -51,6 +51,16 @@ def test_a_folder_of_clips_is_read_as_it_lies(folder):
     np.testing.assert_allclose(dataset.mean, [1 / 255] * 2, rtol=1e-6)
 
 
+def test_tools_folders_are_no_classes_and_other_files_are_counted(folder, caplog):
+    write(folder, "train", ".ipynb_checkpoints", 0, np.zeros((3, 4, 6, 2), np.uint8))
+    (folder / "train" / "run" / "4.mp4").touch()
+    dataset = clip_folder(path=folder)
+    assert (dataset.class_names, dataset.train.labels.tolist()) == (("jump", "run"), [0, 0, 1])
+    assert "Skipped 2 files" in caplog.text
+    assert "1 not ending in .npy, such as 'run/4.mp4'" in caplog.text
+    assert clip_folder(path=folder, legacy_listing=True).num_classes == 3
+
+
 def test_clips_of_unequal_length_and_broken_files_are_named(folder):
     five, read = np.zeros((5, 4, 6, 2), np.uint8), lambda: clip_folder(path=str(folder))
     other = write(folder, "train", "run", "other", five)

@@ -219,6 +219,29 @@ def test_bad_options(photos, options, message):
         image_folder(**{"path": str(photos)} | options)
 
 
+def test_files_that_are_left_out_are_counted(tmp_path, caplog):
+    train = write_photos(tmp_path, counts=(1, 1), test=1) / "train"
+    hidden = [".ipynb_checkpoints/a.png", "class0/.ipynb_checkpoints/a.png", "class0/._a.png"]
+    hidden.append("__MACOSX/class1/a.png")
+    for name in [*hidden, "loose.png", "class1/b.tif", "class1/c.webp", "../elsewhere/d.png"]:
+        (train / name).parent.mkdir(parents=True, exist_ok=True)
+        pixels(0).save(train / name)
+    (train / "class1" / "e.heic").touch()
+    (train / "class1" / "linked").symlink_to(tmp_path / "elsewhere")
+    (train / "class1" / "loop").symlink_to(train / "class1")
+    dataset = image_folder(path=tmp_path, size=4)
+    assert dataset.class_names == ("class0", "class1")
+    names = [dataset.train.file(i).name for i in range(len(dataset.train))]
+    assert names == ["image0.JPEG", "b.tif", "c.webp", "image0.JPEG", "d.png"]
+    (said,) = caplog.messages
+    assert said.startswith(f"Skipped 7 files in {train}: 4 hidden or in a tool's folder, such as")
+    assert "such as 'class1/e.heic'" in said
+    assert "1 outside the class folders, such as 'loose.png'" in said
+    before = image_folder(path=tmp_path, size=4, legacy_listing=True)
+    assert before.class_names == (".ipynb_checkpoints", "__MACOSX", "class0", "class1")
+    assert before.train.labels.tolist() == [0, 1, 2, 2, 3]
+
+
 def test_a_class_that_cannot_be_learned(tmp_path):
     root = write_photos(tmp_path)
     (root / "train" / "none").mkdir()
