@@ -6,12 +6,11 @@ from pathlib import Path
 import numpy as np
 
 from jaxdist.checks import check_integer, check_seed, local_path
+from jaxdist.data.limits import check_memory
 from jaxdist.data.sources import Dataset, TreeSource
+from jaxdist.data.svmlight import ZIPPED, read_documents
 
-GRADES = 31
-"""Grades are below this: 2 to the power of one is an integer of 32 bits."""
-
-_LINE = re.compile(r"\s*(\d+)\s+qid:\d+(\s+\d+:[-+.\deE]+)*\s*(#.*)?$")
+_BLOCK = 2**20  # feature values at a time in float64
 
 
 class ListSource:
@@ -34,7 +33,8 @@ class ListSource:
     ):
         _, first, which = np.unique(queries, return_index=True, return_inverse=True)
         order = np.argsort(first[which], kind="stable")  # queries as they come
-        self._features, self._grades = features[order].astype(np.float32), grades[order]
+        self._features, self._grades = features.astype(np.float32, copy=False), grades
+        self._order = order
         self._sizes = np.bincount(which)[np.argsort(first)]
         self._ends, self._documents = np.cumsum(self._sizes), documents
 
@@ -45,6 +45,7 @@ class ListSource:
         places = np.arange(self._documents)
         there = places < self._sizes[indices][:, None]
         rows = np.where(there, (self._ends - self._sizes)[indices][:, None] + places, 0)
+        rows = self._order[rows]
         grades = np.where(there, self._grades[rows], -1).astype(np.int32)
         return np.where(there[..., None], self._features[rows], 0), grades
 
@@ -54,63 +55,87 @@ class ListSource:
         raise ValueError("lists have no labels: allowed are shards that need none (iid)")
 
 
-def letor(*, path: str, documents: int | None = None) -> Dataset:
-    """Ranking data in LETOR, MSLR-WEB or SVM-rank text format: `train.txt` and `test.txt`.
+def letor(
+    *,
+    path: str,
+    documents: int | None = None,
+    train: str | None = None,
+    test: str | None = None,
+    standardize: bool = True,
+) -> Dataset:
+    """Ranking data in LETOR, MSLR-WEB, SVM-rank or LightGBM text format.
 
-    A line is a document: its grade, its query and its features, as `2 qid:10 1:0.5 3:-1.2 # note`;
-    features that are not there are 0.
+    A line is a document: its grade, its query and its features, as `2 qid:10 1:0.5 3:-1.2 # note`.
+    Missing features are 0. Indices start at 1, or at 0 if either file has that index. If the lines
+    have no qid, `FILE.query` or `FILE.group` gives the number of documents of each query, one per
+    line. Any of the files may be compressed.
 
     Args:
-        path: folder of the two files, such as `MSLR-WEB10K/Fold1`.
-        documents: documents per query; longer lists are truncated. None uses the longest list's
-            length.
+        path: folder of the training and test files, such as `MSLR-WEB10K/Fold1`.
+        documents: documents per training query; longer lists are truncated. None uses the longest
+            list's length. Test lists are always complete.
+        train: training file in `path`; None finds `train.txt`, `train.dat` or `NAME.train`.
+        test: test file in `path`; None finds `test.txt`, `test.dat` or `NAME.test`.
+        standardize: have the task scale each feature to mean 0 and standard deviation 1 over the
+            training documents. Batches hold the raw features either way.
 
     Raises:
-        ValueError: if a file is not there, or a line is none of the format, with its number.
+        ValueError: if a file is missing, a line is malformed or has a value that is not finite (the
+            line is named), or the features would not fit in memory.
     """
     folder = local_path("path", path)
     if documents is not None:
         check_integer("documents", documents, 1)
-    files = [folder / f"{part}.txt" for part in ("train", "test")]
-    for file in files:
-        if not file.is_file():
-            raise ValueError(f"path={path!r}: allowed is a folder with train.txt and test.txt")
-    from sklearn.datasets import load_svmlight_files  # takes a second to import
-
-    try:
-        read = load_svmlight_files(files, dtype=np.float32, zero_based=False, query_id=True)
-        parts = [read[i : i + 3] for i in (0, 3)]
-        if any(len(grades) != len(queries) for _, grades, queries in parts):
-            raise ValueError(f"{folder} has documents without a query")
-    except ValueError as error:
-        raise _located(files, error) from None
-    for file, (_, grades, _) in zip(files, parts, strict=True):
-        wrong = (grades < 0) | (grades >= GRADES) | (grades % 1 != 0)
-        if wrong.any():
-            number = int(wrong.argmax())
-            raise ValueError(
-                f"{file} has a document, number {number + 1}, of grade {grades[number]:g}: allowed "
-                f"are integers from 0 to {GRADES - 1}"
-            )
-    longest = max(int(np.unique(queries, return_counts=True)[1].max()) for *_, queries in parts)
-    train, test = (
-        ListSource(x.toarray(), grades, queries, documents or longest)
-        for x, grades, queries in parts
+    files = [_find(folder, "train", train), _find(folder, "test", test)]
+    parts = [read_documents(file) for file in files]
+    first = 0 if any(part.zero_based for part in parts) else 1
+    (last, line), file = max(zip((part.top for part in parts), files, strict=True))
+    if last < first:
+        raise ValueError(f"{files[0]} has no features: expected lines like '2 qid:10 1:0.5 3:-1.2'")
+    count, width = sum(len(part.grades) for part in parts), last + 1 - first
+    check_memory(
+        f"{file}:{line} has the feature index {last:,}: storing {count:,} documents densely",
+        4 * count * width,
     )
-    return Dataset(train, test, input_shape=(parts[0][0].shape[1],), num_classes=1)
+    longest = [int(np.unique(part.queries, return_counts=True)[1].max()) for part in parts]
+    padded = documents or max(longest)
+    features = [part.dense(first, last) for part in parts]
+    learned = ListSource(features[0], parts[0].grades, parts[0].queries, padded)
+    tested = ListSource(features[1], parts[1].grades, parts[1].queries, max(padded, longest[1]))
+    mean, std = _moments(features[0]) if standardize else ((), ())
+    return Dataset(learned, tested, (width,), num_classes=1, mean=mean, std=std, scale=1.0)
 
 
-def _located(files: list[Path], error: ValueError) -> ValueError:
-    """The error of a reader, with the first line that is not of the format."""
-    for file in files:
-        with file.open(encoding="utf-8", errors="replace") as lines:
-            for number, line in enumerate(lines, 1):
-                if line.strip() and not line.startswith("#") and not _LINE.match(line):
-                    return ValueError(
-                        f"{file}:{number} is {line.strip()[:60]!r}: allowed are lines as "
-                        f"'2 qid:10 1:0.5 3:-1.2'"
-                    )
-    return error
+def _find(folder: Path, part: str, name: str | None) -> Path:
+    """The file of the part "train" or "test"."""
+    if name is not None:
+        if not (folder / name).is_file():
+            raise ValueError(f"{part}={str(name)!r} is not a file in {folder}")
+        return folder / name
+    names = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
+    for stem in (rf"{part}\.txt", rf"{part}(\.dat)?", rf"[^.].*\.{part}(\.txt)?"):
+        for end in ZIPPED:
+            matches = [name for name in names if re.fullmatch(stem + re.escape(end), name)]
+            found = [name for name in matches if (folder / name).is_file()]
+            if len(found) > 1:
+                raise ValueError(f"{folder} has {' and '.join(found)}: choose one with {part}=")
+            if found:
+                return folder / found[0]
+    raise ValueError(
+        f"path={str(folder)!r} must be a folder with train.txt and test.txt, or with NAME.train "
+        f"and NAME.test; name other files with train= and test="
+    )
+
+
+def _moments(features: np.ndarray) -> tuple[tuple[float, ...], tuple[float, ...]]:
+    """Each feature's mean and standard deviation; the deviation of a constant feature is 1."""
+    mean, rows = features.mean(0, dtype=np.float64), max(_BLOCK // features.shape[1], 1)
+    squares = np.zeros_like(mean)
+    for start in range(0, len(features), rows):
+        squares += np.square(features[start : start + rows] - mean).sum(0)
+    std = np.sqrt(squares / len(features))
+    varies = (features.min(0) < features.max(0)) & (std >= np.finfo(np.float32).tiny)
+    return tuple(mean.tolist()), tuple(np.where(varies, std, 1).tolist())
 
 
 def ranking_lists(

@@ -1,6 +1,7 @@
 """Learning to rank: the documents of a query, the best first."""
 
-from typing import Literal
+from collections.abc import Callable
+from typing import Any, Literal
 
 import jax.numpy as jnp
 
@@ -26,7 +27,8 @@ def ranking(
 
     Batches are (x `[B, D, F]`, y `[B, D]`): the features and the grades of the D documents of each
     query; the grade -1 is that of a place without a document. The model sees one document at a
-    time. What it predicts for such a place is -inf.
+    time. What it predicts for such a place is -inf. Features are standardised by the data set's
+    `mean` and `std`, if it has them, so batches and predictions take raw features.
 
     Args:
         model: gives one number for each input `[F]`.
@@ -74,9 +76,25 @@ def ranking(
     # what layers give, and their statistics, would be of documents and not of lists
     each = model._replace(apply=apply, chain=None, statistics=None)
     task = supervised(each, dataset, loss, loss, measure, NDCG)
+    if dataset.mean:
+        names = ("loss", "measure", "predict", "forward")
+        fields: dict[str, Any] = {n: _padded_with_mean(getattr(task, n), dataset) for n in names}
+        task = task._replace(**fields)
 
     def predict(params, state, batch):
         assert task.predict is not None
         return jnp.where(batch[1] >= 0, task.predict(params, state, batch), -jnp.inf)
 
     return task._replace(predict=predict)
+
+
+def _padded_with_mean(function: Callable, dataset: Dataset) -> Callable:
+    """A task's function of a batch, for which padding is still 0 after standardisation."""
+
+    def padded(params: Any, state: Any, batch: Any, *args: Any, **kwargs: Any) -> Any:
+        x, y, *rest = batch
+        mean = dataset.scale * jnp.asarray(dataset.mean, jnp.float32)
+        x = jnp.where(y[..., None] >= 0, x, mean.reshape(1, 1, -1))
+        return function(params, state, (x, y, *rest), *args, **kwargs)
+
+    return padded

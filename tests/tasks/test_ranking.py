@@ -42,6 +42,17 @@ def test_places_without_documents_are_last():
     np.testing.assert_array_equal(scores, np.where(THERE, SCORES, -np.inf))
 
 
+def test_features_are_standardised_and_padding_stays_zero():
+    """The model adds the sum over its batch, through which padding would leak, as in BatchNorm."""
+    model = Model(None, lambda params, state, x, train, key=None: (x + x.sum(), state))
+    dataset = Dataset(SOURCE, SOURCE, (1,), 1, mean=(1000.0,), std=(10.0,), scale=1.0)
+    task = TASKS["ranking"](model, dataset)
+    batch = np.array([[[1020.0], [990.0], [0.0]]], np.float32), np.array([[1, 0, -1]])
+    assert jax.jit(task.predict)({}, {}, batch).tolist() == [[3, 0, -np.inf]]
+    loss, _ = jax.jit(task.loss)({}, {}, batch, None)
+    assert loss == pytest.approx(np.log1p(np.exp(-3)), rel=1e-5)
+
+
 @pytest.mark.slow
 def test_it_trains(tmp_path, capsys):
     words = "--config digits --rule local_sgd --with task=ranking(objective='softmax') "
