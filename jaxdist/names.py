@@ -14,7 +14,7 @@ T = TypeVar("T")
 EXTRAS = {
     "train": (
         *("PIL", "chex", "flax", "grain", "importlib_resources", "matfree", "matplotlib", "orbax"),
-        *("rich", "sklearn", "tensorflow_datasets", "threadpoolctl", "tyro"),
+        *("pyarrow", "rich", "sklearn", "tensorflow_datasets", "threadpoolctl", "tyro"),
     ),
     "export": ("safetensors",),
     "hub": ("huggingface_hub",),

@@ -46,6 +46,7 @@ from jaxdist.data.sources import (
     TreeSource,
     image_dataset,
 )
+from jaxdist.data.table import table
 from jaxdist.data.tfds import tfds
 from jaxdist.data.tokens import TokenFile, tokens
 
@@ -70,6 +71,7 @@ DATASETS: dict[str, Callable[..., Dataset]] = {
     "gaussian_classes": gaussian_classes,
     "ranking_lists": ranking_lists,
     "tokens": tokens,
+    "table": table,
 }
 """Data sets by name: `factory(**options) -> Dataset`."""
 
@@ -123,6 +125,7 @@ __all__ = [
     "scenes",
     "shard_batch",
     "shards",
+    "table",
     "text",
     "tfds",
     "tokens",

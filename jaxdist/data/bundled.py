@@ -15,8 +15,17 @@ from typing import Any, Literal
 import numpy as np
 
 from jaxdist.checks import check_choice, check_integer
-from jaxdist.data.sources import ArraySource, Dataset, TokenSource, TreeSource, image_dataset
+from jaxdist.data.sources import (
+    ArraySource,
+    Dataset,
+    TokenSource,
+    TreeSource,
+    head_class_names,
+    image_dataset,
+)
 from jaxdist.names import install
+
+_DIGITS = tuple("0123456789")
 
 
 def digits(
@@ -49,7 +58,7 @@ def digits(
     images = np.rint(scale @ values @ scale.T * (255 / 16)).astype(np.uint8)
     images = np.repeat(images[..., None], channels, axis=-1)
     train, test = (ArraySource(images[part], labels[part]) for part in (~test, test))
-    return image_dataset(train, test, num_classes=10)
+    return dataclasses.replace(image_dataset(train, test, num_classes=10), class_names=_DIGITS)
 
 
 def digit_sequences() -> Dataset:
@@ -95,7 +104,9 @@ def digit_attributes() -> Dataset:
         ([[0, 1, 0, 0]], [[1, 0, 1, 1]])
     """
     table = [[digit in having for having in ATTRIBUTES.values()] for digit in range(10)]
-    return _relabelled(np.array(table, np.int32), num_classes=len(ATTRIBUTES))
+    return _relabelled(
+        np.array(table, np.int32), num_classes=len(ATTRIBUTES), class_names=tuple(ATTRIBUTES)
+    )
 
 
 def digit_heads() -> Dataset:
@@ -111,7 +122,9 @@ def digit_heads() -> Dataset:
         ([[9, 1]], (('digit', 10), ('parity', 2)))
     """
     table = np.stack([np.arange(10), np.arange(10) % 2], 1).astype(np.int32)
-    return _relabelled(table, num_classes=12, heads=(("digit", 10), ("parity", 2)))
+    heads = (("digit", 10), ("parity", 2))
+    names = head_class_names(heads, {"digit": _DIGITS, "parity": ("even", "odd")})
+    return _relabelled(table, num_classes=12, heads=heads, class_names=names)
 
 
 def diabetes() -> Dataset:
@@ -128,12 +141,15 @@ def diabetes() -> Dataset:
     """
     from sklearn.datasets import load_diabetes  # takes a second to import
 
-    x, y = load_diabetes(return_X_y=True)
+    loaded = load_diabetes()
+    x, y = loaded.data, loaded.target
     test = _every_fifth(y)
     standard = lambda a: (a - a[~test].mean(0)) / a[~test].std(0)
     x, y = standard(x), standard(y)
     train, test = (TreeSource((x[part], y[part])) for part in (~test, test))
-    return Dataset(train, test, input_shape=(10,), num_classes=1)
+    return Dataset(
+        train, test, input_shape=(10,), num_classes=1, feature_names=tuple(loaded.feature_names)
+    )
 
 
 def python_reference() -> bytes:

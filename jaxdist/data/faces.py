@@ -5,7 +5,7 @@ import dataclasses
 import numpy as np
 
 from jaxdist.checks import check_integer, check_least, check_seed, reject
-from jaxdist.data.sources import ArraySource, Dataset, TreeSource, image_dataset
+from jaxdist.data.sources import ArraySource, Dataset, TreeSource, head_class_names, image_dataset
 
 SIDE = 24
 BINS = 20
@@ -87,6 +87,7 @@ def faces(
         test=TreeSource(tested, tested[1][:, 0].astype(np.int32)),
         num_classes=sum(dict(heads).values()),
         heads=heads,
+        class_names=head_class_names(heads, {"expression": EXPRESSIONS}),
     )
 
 

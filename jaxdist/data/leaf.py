@@ -1,5 +1,6 @@
 """Data of natural clients in the format of LEAF: who wrote each example is a column of it."""
 
+import collections
 import dataclasses
 import json
 import math
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from jaxdist.checks import LARGEST, local_path
+from jaxdist.data import limits
 from jaxdist.data.columns import WithColumns
 from jaxdist.data.sources import (
     ArraySource,
@@ -21,7 +23,7 @@ from jaxdist.data.sources import (
 )
 
 
-def leaf(*, path: str, shape: tuple[int, ...] = ()) -> Dataset:
+def leaf(*, path: str | Path, shape: tuple[int, ...] = ()) -> Dataset:
     """A federated data set in LEAF format: `train/*.json` and `test/*.json`, grouped by client.
 
     A file is {"users": [name, ...], "user_data": {name: {"x": [...], "y": [...]}}}; what else it
@@ -48,7 +50,7 @@ def leaf(*, path: str, shape: tuple[int, ...] = ()) -> Dataset:
     """
     if shape and (len(shape) not in (2, 3) or min(shape) < 1):
         raise ValueError(f"shape={shape}: allowed are (H, W), (H, W, C), and () for no images")
-    folder = local_path("path", path)
+    folder, path = local_path("path", path), str(path)
     parts = [_read(folder / part, shape) for part in ("train", "test")]
     codes = {name: i for i, name in enumerate(sorted({*parts[0].users, *parts[1].users}))}
     try:
@@ -64,7 +66,7 @@ def leaf(*, path: str, shape: tuple[int, ...] = ()) -> Dataset:
     return dataclasses.replace(dataset, train=train, test=test)
 
 
-_NO_JSON = (json.JSONDecodeError, UnicodeDecodeError, RecursionError)
+_OVERHEAD = 2  # a file is in memory as bytes and as text at once
 
 
 class _Part(NamedTuple):
@@ -80,7 +82,7 @@ def _read(folder: Path, shape: tuple[int, ...]) -> _Part:
     users: list[str] = []
     x: list[np.ndarray] = []
     y: list[np.ndarray] = []
-    for name, one, other in _users(folder):
+    for file, name, one, other in _users(folder):
         try:
             rows, classes = _arrays(one, other, shape)
             if x and (x[0].shape[1:], x[0].dtype) != (rows.shape[1:], rows.dtype):
@@ -89,7 +91,7 @@ def _read(folder: Path, shape: tuple[int, ...]) -> _Part:
                     f"{x[0].dtype} {[*x[0].shape[1:]]}"
                 )
         except ValueError as error:
-            raise ValueError(f"path={str(folder)!r}, user {name!r}: {error}") from None
+            raise ValueError(f"{str(file)!r}, user {name!r}: {error}") from None
         users.append(name)
         x.append(rows)
         y.append(classes)
@@ -99,33 +101,52 @@ def _read(folder: Path, shape: tuple[int, ...]) -> _Part:
     return _Part(np.concatenate(x), np.concatenate(y), users, owner)
 
 
-def _users(folder: Path) -> Iterator[tuple[str, list[Any], list[Any]]]:
+def _users(folder: Path) -> Iterator[tuple[Path, str, list[Any], list[Any]]]:
     """The users of a part that have examples, with x and y, one file after another."""
-    files = sorted(folder.glob("*.json")) if folder.is_dir() else []
+    entries = sorted(folder.iterdir()) if folder.is_dir() else []
+    files = [f for f in entries if f.suffix.lower() == ".json" and not f.name.startswith("._")]
     if not files:
         raise ValueError(
             f"path={str(folder)!r} holds no .json: allowed is a folder of LEAF's files"
         )
     for file in files:
-        pairs: list[tuple[str, Any, Any]] | None
+        raw = limits.read_bytes(file, _OVERHEAD)
         try:
-            held = json.loads(file.read_bytes())
-            data = [(str(name), held["user_data"][name]) for name in held["users"]]
-            pairs = [(name, each["x"], each["y"]) for name, each in data]
-        except (*_NO_JSON, KeyError, TypeError, AttributeError):
-            pairs = None
-        if pairs is None or not all(isinstance(x, list) for _, *both in pairs for x in both):
+            pairs = _pairs(json.loads(raw, object_pairs_hook=_without_repeats))
+        except (ValueError, RecursionError, KeyError, TypeError) as error:
+            cause = f"{error} is missing" if isinstance(error, KeyError) else error
             raise ValueError(
                 f"{str(file)!r} is not of LEAF: allowed is "
-                '{"users": [NAME], "user_data": {NAME: {"x": [...], "y": [...]}}}'
-            )
+                f'{{"users": [NAME], "user_data": {{NAME: {{"x": [...], "y": [...]}}}}}} ({cause})'
+            ) from None
         for name, x, y in pairs:
             if len(x) != len(y):
                 raise ValueError(
                     f"{str(file)!r}, user {name!r}: {len(x)} x and {len(y)} y: allowed are as many"
                 )
             if x:
-                yield name, x, y
+                yield file, name, x, y
+
+
+def _pairs(held: Any) -> list[tuple[str, list[Any], list[Any]]]:
+    """The name, x and y of each user that a file lists."""
+    if not isinstance(held["users"], list):
+        raise ValueError('"users" is not a list')
+    data = _without_repeats([(name, held["user_data"][name]) for name in held["users"]])
+    pairs = [(name, each["x"], each["y"]) for name, each in data.items()]
+    for name, *both in pairs:
+        if not all(isinstance(each, list) for each in both):
+            raise ValueError(f"x or y of {name!r} is not a list")
+    return pairs
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """A dict of the pairs, of which `dict` alone would drop all but the last with one key."""
+    held = dict(pairs)
+    if len(held) < len(pairs):
+        [(key, count)] = collections.Counter(key for key, _ in pairs).most_common(1)
+        raise ValueError(f"{key!r} occurs {count} times")
+    return held
 
 
 def _arrays(x: list[Any], y: list[Any], shape: tuple[int, ...]) -> tuple[np.ndarray, np.ndarray]:
@@ -134,7 +155,7 @@ def _arrays(x: list[Any], y: list[Any], shape: tuple[int, ...]) -> tuple[np.ndar
         return _sequences(x, y), np.zeros(len(y), np.int32)
     try:
         rows, classes = np.array(x, np.float64), np.array(y, np.float64)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         raise ValueError(
             "x and y are of other kinds: allowed are numbers and classes, or text and characters"
         ) from None
@@ -146,6 +167,8 @@ def _arrays(x: list[Any], y: list[Any], shape: tuple[int, ...]) -> tuple[np.ndar
         raise ValueError("y holds other values: allowed are classes, integers from 0")
     if rows.ndim != 2 or not np.isfinite(rows).all():
         raise ValueError(f"x is {list(rows.shape)}: allowed are finite numbers, [n, D]")
+    if not rows.size or np.abs(rows).max() > np.finfo(np.float32).max:
+        raise ValueError("x is empty or too large for float32")
     if not shape:
         return rows.astype(np.float32), classes.astype(np.int32)
     if rows.shape[1] != math.prod(shape):
@@ -184,7 +207,11 @@ def _dataset(train: Source, test: Source) -> Dataset:
         raise ValueError(f"test x are {other}: allowed is the training shape, {shape}")
     if isinstance(train, TokenSource):
         return Dataset(train, test, shape, 256)
-    num_classes = 1 + int(train.labels.max())
+    num_classes = limits.count_classes(train.labels)
+    if (top := int(test.labels.max())) >= num_classes:
+        raise ValueError(
+            f"test labels hold {top}, but the training labels end at {num_classes - 1}"
+        )
     if isinstance(train, ArraySource):
         return image_dataset(train, test, num_classes)
     return Dataset(train, test, shape, num_classes)

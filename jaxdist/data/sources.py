@@ -2,6 +2,7 @@
 
 import dataclasses
 import math
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -32,6 +33,9 @@ class Dataset:
             255, and 1 for images in [0, 1] and for tables.
         class_names: the name of each class, by index; () where classes have no names.
         feature_names: the name of each column of a table's x; () where they have no names.
+        target_mean: mean of each regression target in training, where the targets are in their
+            own units and the task should standardise them; otherwise ().
+        target_std: their standard deviation; () as well.
 
     Raises:
         ValueError: if images in memory have labels above the classes, or the test examples have
@@ -49,6 +53,8 @@ class Dataset:
     scale: float = 255.0
     class_names: tuple[str, ...] = ()
     feature_names: tuple[str, ...] = ()
+    target_mean: tuple[float, ...] = ()
+    target_std: tuple[float, ...] = ()
 
     def __post_init__(self):
         if self.heads and (total := sum(dict(self.heads).values())) != self.num_classes:
@@ -100,6 +106,8 @@ class ArraySource:
             )
         if labels.min() < 0:
             raise ValueError(f"labels hold {labels.min()}: allowed are integers from 0")
+        if labels.max() > np.iinfo(np.int32).max:
+            raise ValueError(f"labels hold {labels.max()}: expected integers that fit in int32")
         self.images = images if images.ndim == 4 else images[..., None]
         self.labels = labels.reshape(num).astype(np.int32)
 
@@ -235,6 +243,26 @@ def image_dataset(
     std = np.sqrt(np.maximum(squares / num / 255**2 - mean**2, 0))
     std = np.where(std < 1e-6, 1.0, std)
     return Dataset(train, test, shape, num_classes, tuple(mean.tolist()), tuple(std.tolist()))
+
+
+def head_class_names(
+    heads: Sequence[tuple[str, int]], known: Mapping[str, Iterable[str]]
+) -> tuple[str, ...]:
+    """A name for each output of a model with several heads: "HEAD=CLASS", or "HEAD[INDEX]".
+
+    Args:
+        heads: the name and the number of outputs of each head.
+        known: the class names of the heads that have some.
+
+    Example:
+        >>> head_class_names([("mood", 2), ("age", 2)], {"mood": ["glad", "sad"]})
+        ('mood=glad', 'mood=sad', 'age[0]', 'age[1]')
+    """
+    names: list[str] = []
+    for head, count in heads:
+        named = [f"{head}={name}" for name in known.get(head, ())]
+        names += named or [f"{head}[{i}]" for i in range(count)]
+    return tuple(names)
 
 
 def _given(labels: np.ndarray | None) -> np.ndarray:

@@ -8,6 +8,7 @@ must first be downloaded by hand, to DIR/downloads/manual.
 import dataclasses
 import difflib
 import functools
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -20,7 +21,7 @@ from jaxdist.names import install
 def tfds(
     *,
     name: str,
-    data_dir: str | None = None,
+    data_dir: str | Path | None = None,
     train_split: str = "train",
     test_split: str = "test",
     image_key: str = "image",
@@ -64,7 +65,7 @@ def tfds(
             f"in_memory=True with random_crop={random_crop}: allowed is False, as crops are drawn "
             f"anew whenever an image is read"
         )
-    builder = _builder(name, data_dir)
+    builder = _builder(name, None if data_dir is None else str(data_dir))
     features = builder.info.features
     for option, key in ("image_key", image_key), ("label_key", label_key):
         if key not in features:
@@ -92,8 +93,10 @@ def tfds(
         )
     )
     if in_memory:
-        return image_dataset(train.decode(), test.decode(), num_classes)
-    return image_dataset(train, test, num_classes, sample=1024)
+        dataset = image_dataset(train.decode(), test.decode(), num_classes)
+    else:
+        dataset = image_dataset(train, test, num_classes, sample=1024)
+    return dataclasses.replace(dataset, class_names=tuple(features[label_key].names))
 
 
 class RecordSource:

@@ -127,7 +127,7 @@ def test_npz_round_trip(tmp_path):
         ({"y_test": np.array([0.0, 1.0])}, "labels are float64"),
         ({"y_test": np.array([-1, 1])}, "labels hold -1"),
         ({"x_train": np.zeros((7, 4, 5, 3))}, "images are float64"),
-        ({"x_train": np.zeros((7, 60), np.uint8)}, r"images are uint8 \[7, 60\]"),
+        ({"x_train": np.zeros((7, 60), np.uint8)}, r"expected \(60,\), as in training"),
         ({"x_test": np.zeros((2, 4, 5, 1), np.uint8)}, "as in training"),
     ],
 )

@@ -37,9 +37,9 @@ def test_labels_may_be_missing(folder):
 @pytest.mark.parametrize(
     ("part", "text", "options", "said"),
     [
-        ("val", "a.png,sad,0", {}, "labels.csv:2: mood='sad': allowed are the classes of the"),
-        ("val", "a.png,glad,2", {}, "labels.csv:2: age='2': allowed are numbers in [-1, 1]"),
-        ("train", "a.png,glad,old", {}, "labels.csv:2: age='old': allowed are numbers"),
+        ("val", "a.png,sad,0", {}, "labels.csv:2: mood='sad': expected a class of the training"),
+        ("val", "a.png,glad,2", {}, "labels.csv:2: age='2': expected numbers in [-1, 1]"),
+        ("train", "a.png,glad,old", {}, "labels.csv:2: age='old': expected a number"),
         ("train", "a.png,,0", {}, "column 'mood' of"),
         ("train", "z.png,glad,0", {}, "z.png' cannot be read"),
         (
@@ -48,8 +48,13 @@ def test_labels_may_be_missing(folder):
             {},
             "labels.csv' cannot be read (of no format that is read)",
         ),
-        ("train", "", {}, "has no image"),
-        ("train", "a.png,glad,0", {"classes": ("moon",)}, "column 'moon': allowed in"),
+        ("train", "", {}, "has no rows"),
+        (
+            "train",
+            "a.png,glad,0",
+            {"classes": ("moon",)},
+            "has no column 'moon'; found file, mood, age",
+        ),
         ("train", "a.png,glad,0", {"classes": ("age",)}, "each given once"),
         ("train", "a.png,glad,0", {"test": "test"}, "is no file"),
     ],
