@@ -114,7 +114,7 @@ def read_text(file: Path, field: str) -> np.ndarray:
                 f"{file} is a JSON array: convert it to JSON Lines, one object per line "
                 f"({_AS_BYTES})"
             )
-        if _RECORD.match(start):
+        if _is_json_lines(start):
             lines = io.TextIOWrapper(stream, wide or "utf-8-sig", errors="surrogateescape")
             with lines:
                 return _joined(file, _json_documents(file, lines, field))
@@ -127,6 +127,13 @@ def read_text(file: Path, field: str) -> np.ndarray:
         if kind is None:
             return _stored(file)[mark:]
         return _joined(file, iter(lambda: stream.read(_BLOCK), b""))[mark:]
+
+
+def _is_json_lines(start: str) -> bool:
+    """Whether a text starts with a JSON object, or half of its first lines do."""
+    lines = [line for line in start.splitlines() if line.strip()]
+    records = sum(bool(_RECORD.match(line)) for line in lines)
+    return bool(_RECORD.match(start)) or 2 * records >= len(lines) > 0
 
 
 def _stored(file: Path) -> np.ndarray:

@@ -2,7 +2,6 @@
 
 import io
 import itertools
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -148,12 +147,16 @@ def _queries_beside(file: Path, documents: int) -> np.ndarray:
         )
     sizes = []
     for number, line in _lines(beside):
-        if not re.fullmatch(r"[0-9]{1,18}", line) or not int(line):
+        try:
+            size = float(line)  # numpy.savetxt writes 13 as 1.3e+01
+        except ValueError:
+            size = 0.0
+        if size < 1 or not size.is_integer():
             raise ValueError(
                 f"{beside}:{number} is {line[:60]!r}: expected one positive integer, the number of "
                 f"documents of a query"
             )
-        sizes.append(int(line))
+        sizes.append(int(size))
     if sum(sizes) != documents:
         raise ValueError(f"{beside} counts {sum(sizes)} documents, but {file} has {documents}")
     return np.repeat(np.arange(len(sizes)), sizes)

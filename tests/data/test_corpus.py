@@ -64,6 +64,7 @@ def test_documents_are_read_back_however_they_are_saved(tmp_path, monkeypatch, s
     [
         (b'{"text": "a"}\n\n{"text": "b', r"corpus:3 is .*one complete object per line"),
         (b'{"text": "a"}\n{"body": "b"}', r"corpus:2 has the keys \['body'\]: field='text' must"),
+        (b'# a title\n{"text": "a"}', "corpus:1 is '# a title': JSON Lines needs"),
         (b'{"text": null}', "corpus:1: 'text' is None, expected a string"),
         (b'{"text": "caf\xe9"}', "corpus:1: 'text' is not valid Unicode at character 4"),
         (b'[\n {"text": "a"}]', "is a JSON array"),

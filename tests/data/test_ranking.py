@@ -116,7 +116,7 @@ def test_lists_are_read_back_however_they_are_saved(tmp_path, monkeypatch, seed)
     for name in pick(("train.txt", "test.txt"), ("rank.train", "rank.test")):
         save(name, lines)
         if not has_qid:
-            save(name + pick(".query", ".group"), map(str, sizes))
+            save(name + pick(".query", ".group"), map(pick("{}", "{:.18e}").format, sizes))
     dataset = letor(path=tmp_path)
     for source in (dataset.train, dataset.test):
         features, found = source[np.arange(len(source))]
