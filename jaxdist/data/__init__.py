@@ -19,9 +19,10 @@ from jaxdist.data.bundled import (
 )
 from jaxdist.data.clips import clip_folder, clips
 from jaxdist.data.columns import WithColumns, read_column
+from jaxdist.data.corpus import text
 from jaxdist.data.devices import shard_batch
 from jaxdist.data.faces import faces
-from jaxdist.data.files import idx, npz, text
+from jaxdist.data.files import idx, npz
 from jaxdist.data.folder import FolderSource, image_folder
 from jaxdist.data.gaussian_classes import gaussian_classes
 from jaxdist.data.image_table import image_table

@@ -4,7 +4,6 @@ pyarrow does the parsing. This module finds the encoding, the separator and the 
 the quotes, because pyarrow reads everything after an unclosed quote as one field.
 """
 
-import codecs
 import csv
 import io
 import itertools
@@ -20,6 +19,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
+from jaxdist.data import containers
+
 log = logging.getLogger(__name__)
 
 SEPARATORS = ",;\t|"
@@ -27,13 +28,6 @@ HEAD = 100
 """The header must be within this many lines of the start of the file."""
 
 _BLOCK = 2**26  # bytes that pyarrow parses at a time, and so the limit for one row
-_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-    codecs.BOM_UTF8: "utf-8",
-}
 
 
 class Fields(NamedTuple):
@@ -109,15 +103,11 @@ def split(file: Path, data: bytes, key: str, names: Sequence[str], *, pad: bool)
 
 
 def _encoding(file: Path, data: bytes) -> str:
-    for mark, encoding in _MARKS.items():
-        if data.startswith(mark):
-            return encoding
-    start = data[:4096]
-    for offset, encoding in enumerate(("utf-16-be", "utf-16-le")):
-        if start[offset::2].count(0) > len(start) / 4 > 4 * start[1 - offset :: 2].count(0):
-            return encoding
+    start = data[: containers.HEAD]
+    if wide := containers.wide_encoding(start):
+        return wide
     if data.isascii() or b"\0" in start or not data.decode("utf-8", "ignore").isascii():
-        return "utf-8"
+        return "utf-8"  # also for a mixture of encodings, which then fails at its line
     log.warning("%s is not UTF-8 and is read as Windows-1252; set `encoding` to change that", file)
     return "cp1252"
 

@@ -1,15 +1,15 @@
-"""Data sets in files of one's own: IDX folders, `.npz` archives and plain text."""
+"""Data sets in files of one's own: IDX folders and `.npz` archives."""
 
 import math
 from pathlib import Path
 
 import numpy as np
 
-from jaxdist.checks import check_fraction, check_integer, local_path
+from jaxdist.checks import local_path
 from jaxdist.data import limits
-from jaxdist.data.bundled import python_reference
+from jaxdist.data.containers import decompressed
 from jaxdist.data.features import Part, check_precision, float_dataset
-from jaxdist.data.sources import ArraySource, Dataset, TokenSource, image_dataset
+from jaxdist.data.sources import ArraySource, Dataset, image_dataset
 
 
 def idx(*, path: str | Path) -> Dataset:
@@ -51,59 +51,6 @@ def npz(*, path: str | Path) -> Dataset:
         raise ValueError(f"path={path!r} is not a file: allowed is a .npz archive")
     arrays = limits.read_npz(file, [f"{x}_{part}" for part in _PARTS for x in "xy"])
     return _dataset(path, *(tuple(arrays[f"{x}_{part}"] for x in "xy") for part in _PARTS))
-
-
-def text(
-    *,
-    path: str | Path | None = None,
-    length: int = 128,
-    test_fraction: float = 0.1,
-    stride: int | None = None,
-    vocabulary: int = 256,
-) -> Dataset:
-    """The bytes of a file, cut into sequences for next-byte prediction.
-
-    Without a file, those of what comes with Python itself: the articles of its reference manual
-    that `help()` shows, about 460,000 bytes of English; each version of Python has its own. The end
-    of the file is the test part. Each part is cut into windows that overlap by one byte, so that
-    each byte but the first is predicted once (without a stride); what does not fill a window is
-    dropped.
-
-    Args:
-        path: text file to train on, in any encoding; None uses the Python language reference.
-        length: bytes per sequence, T.
-        test_fraction: fraction of the file held out for testing, between 0 and 1.
-        stride: bytes between the starts of consecutive training sequences; None uses `length`. A
-            smaller stride gives more, overlapping sequences.
-        vocabulary: vocabulary size, at least 256. A larger value gives the model the shapes it
-            would have with a tokenizer of that size.
-
-    Raises:
-        ValueError: if the file is missing or too short for a sequence in each part, or an option
-            is out of range.
-    """
-    check_integer("vocabulary", vocabulary, 256)
-    check_integer("length", length, 1)
-    if stride is not None:
-        check_integer("stride", stride, 1, length, ", the length")
-    check_fraction("test_fraction", test_fraction, "(0, 1)")
-    if path is None:
-        data = np.frombuffer(python_reference(), np.uint8)
-    else:
-        file, path = local_path("path", path), str(path)
-        if not file.is_file():
-            raise ValueError(f"path={path!r} is not a file: allowed is a file of text")
-        limits.check_memory(f"path={path!r}", file.stat().st_size)
-        data = np.fromfile(file, np.uint8)
-    parts = np.split(data, [len(data) - round(test_fraction * len(data))])
-    if min(map(len, parts)) <= length:
-        raise ValueError(
-            f"path={path!r} holds {len(data)} bytes: allowed are files with more than "
-            f"length={length} bytes in each part (test_fraction={test_fraction})"
-        )
-    windows = [np.lib.stride_tricks.sliding_window_view(part, length + 1) for part in parts]
-    train, test = TokenSource(windows[0][:: stride or length]), TokenSource(windows[1][::length])
-    return Dataset(train, test, (length,), vocabulary, bytes_per_token=1.0)
 
 
 _PARTS = "train", "test"
@@ -155,7 +102,7 @@ def _read_idx(folder: Path, stem: str) -> np.ndarray:
         raise ValueError(
             f"path={str(folder)!r} holds {there}: allowed is one of {', '.join(names)}"
         )
-    with limits.opened(file) as stream:
+    with decompressed(file) as stream:
         header, magic = stream.read(4 * (1 + rank)), bytes([0, 0, 8, rank])
         if len(header) < 4 * (1 + rank) or header[:4] != magic:
             raise ValueError(

@@ -165,8 +165,10 @@ def _arrays(x: list[Any], y: list[Any], shape: tuple[int, ...]) -> tuple[np.ndar
         or (classes % 1).any()
     ):
         raise ValueError("y holds other values: allowed are classes, integers from 0")
-    if rows.ndim != 2 or not np.isfinite(rows).all():
+    if rows.ndim != 2:
         raise ValueError(f"x is {list(rows.shape)}: allowed are finite numbers, [n, D]")
+    if not (finite := np.isfinite(rows).all(1)).all():
+        raise ValueError(f"x[{finite.argmin()}] holds null, NaN or infinity: expected numbers")
     if not rows.size or np.abs(rows).max() > np.finfo(np.float32).max:
         raise ValueError("x is empty or too large for float32")
     if not shape:

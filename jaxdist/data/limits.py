@@ -2,16 +2,16 @@
 
 import contextlib
 import functools
-import gzip
 import math
 import os
 import zipfile
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from pathlib import Path
-from typing import IO
 
 import numpy as np
+
+from jaxdist.data.containers import decompressed
 
 MAX_CLASSES = 2**20
 """The largest number of classes that the integer labels of a file may imply."""
@@ -55,28 +55,14 @@ def count_classes(labels: np.ndarray) -> int:
     return top + 1
 
 
-@contextlib.contextmanager
-def opened(file: Path) -> Iterator[IO[bytes] | gzip.GzipFile]:
-    """Opens a file for reading, and decompresses it if its content is gzip.
-
-    Raises:
-        ValueError: if the file cannot be read or its compressed data are damaged.
-    """
-    try:
-        with file.open("rb") as stream:
-            yield gzip.GzipFile(fileobj=stream) if stream.peek(2)[:2] == b"\x1f\x8b" else stream
-    except (OSError, EOFError, zlib.error) as error:
-        raise ValueError(f"{file} cannot be read: {error}") from error
-
-
 def read_bytes(file: Path, overhead: int) -> bytes:
     """The decompressed content of a file whose parsing takes `overhead` times its size in memory.
 
     Raises:
-        ValueError: if that exceeds the machine's memory, or as `opened`.
+        ValueError: if that exceeds the machine's memory, or the file is damaged or not text.
     """
     blocks, size = [], 0
-    with opened(file) as stream:
+    with decompressed(file) as stream:
         check_memory(f"reading {file}", overhead * file.stat().st_size)
         while block := stream.read(_BLOCK):
             blocks.append(block)

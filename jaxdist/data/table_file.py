@@ -10,8 +10,9 @@ from typing import NoReturn
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from jaxdist.data import delimited, limits
+from jaxdist.data import containers, delimited, limits
 
 log = logging.getLogger(__name__)
 
@@ -21,17 +22,7 @@ UNNAMED = "Unnamed: "
 TEXT_OVERHEAD = 4
 """Parsing a text table takes at least this many times its size in memory."""
 
-_UNSUPPORTED = {
-    b"\xd0\xcf\x11\xe0": "an Excel workbook",
-    b"\x93NUMPY": "a single .npy array",
-    b"ARROW1": "an Arrow or Feather file",
-    b"\x89HDF": "an HDF5 file",
-    b"SQLite format 3": "an SQLite database",
-    b"\xfd7zXZ": "compressed with xz",
-    b"\x28\xb5\x2f\xfd": "compressed with Zstandard",
-    b"BZh91AY": "compressed with bzip2",
-    b"version https://git-lfs": "a Git LFS pointer, not the data",
-}
+_TOTALS = ("total", "totals", "grand total", "sum", "summe", "gesamt")
 
 Column = pa.ChunkedArray | np.ndarray
 
@@ -118,7 +109,7 @@ def read_table(
     """Reads a table.
 
     Args:
-        file: a local file: CSV or TSV (optionally gzipped), Parquet or `.npz`.
+        file: a local file: CSV or TSV (optionally compressed), Parquet or `.npz`.
         key: the name of a column that the table must have. It identifies a text file's header.
         names: the column names of a text file that has no header.
         encoding: the encoding of a text file; None detects it.
@@ -130,23 +121,34 @@ def read_table(
     """
     if not file.is_file():
         raise ValueError(f"{str(file)!r} is no file: expected a CSV, TSV, Parquet or .npz table")
-    with limits.opened(file) as stream:
-        start = stream.read(32)
-    for magic, kind in _UNSUPPORTED.items():
-        if start.startswith(magic):
-            _unsupported(file, kind)
-    if start.startswith((b"PAR1\x15", b"PK\x03\x04")):
-        if names:
-            raise ValueError(f"{file} names its own columns; `names` is only for text files")
-        table = _parquet(file) if start.startswith(b"PAR1") else _archive(file, key)
-    else:
+    kind = containers.container(containers.head_of(file))
+    if kind is None or kind in containers.COMPRESSIONS:
         text = delimited.to_utf8(file, limits.read_bytes(file, TEXT_OVERHEAD), encoding)
         table = Table(file, *delimited.split(file, text, key, names, pad=pad))
+    elif kind != "Parquet" and not kind.startswith("zip"):
+        _unsupported(file, f"in the format {kind}")
+    elif names:
+        raise ValueError(f"{file} names its own columns; `names` is only for text files")
+    else:
+        table = _parquet(file) if kind == "Parquet" else _archive(file, key)
     table.decimal = decimal
     table.find(key)
     if not len(table):
         raise ValueError(f"{file} has no rows of data")
+    if table.lines is not None:
+        _check_last_row(table)
     return table
+
+
+def _check_last_row(table: Table) -> None:
+    """Refuses the row of totals with which a spreadsheet may end."""
+    first = pa.chunked_array(table.columns[0])
+    last = first[-1].as_py()
+    if (
+        delimited.folded(last).rstrip(":") in _TOTALS
+        and pc.index(first, last).as_py() == len(first) - 1
+    ):
+        raise ValueError(f"{table.place(-1)}: {last!r} looks like a row of totals; delete it")
 
 
 def _unsupported(file: Path, kind: str) -> NoReturn:

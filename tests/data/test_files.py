@@ -2,11 +2,12 @@
 
 import gzip
 import io
+import zipfile
 
 import numpy as np
 import pytest
 
-from jaxdist.data import idx, npz
+from jaxdist.data import idx, limits, normalize, npz
 
 IDX_NAMES = [
     "train-images-idx3-ubyte",
@@ -91,7 +92,7 @@ def test_idx_rejects_bad_folders_and_truncated_gzip(tmp_path):
     whole = file.read_bytes()
     for damaged in (whole[:-10], b"not gzip", b""):
         file.write_bytes(damaged)
-        with pytest.raises(ValueError, match=r"t10k-labels-idx1-ubyte\.gz (cannot|begins)"):
+        with pytest.raises(ValueError, match=r"t10k-labels-idx1-ubyte\.gz (is damaged|begins)"):
             idx(path=path)
 
 
@@ -126,6 +127,14 @@ def test_npz_round_trip(tmp_path):
         ({"y_train": np.arange(6)}, r"labels are int64 \[6\] for 7 images"),
         ({"y_test": np.array([0.0, 1.0])}, "labels are float64"),
         ({"y_test": np.array([-1, 1])}, "labels hold -1"),
+        ({"y_train": np.array([0, 1, 2, 3, 4, 1, 2 * 10**9])}, "more than 1,048,576 classes"),
+        ({"y_test": np.array([0, 2**32 + 1])}, "fit in int32"),
+        ({"y_test": np.array([0, None])}, "'y_test' holds pickled objects"),
+        ({"x_train": np.full((7, 4, 5), 2.0), "x_test": np.ones((2, 4, 5))}, r"floats in \[0, 1\]"),
+        (
+            {"x_train": np.ones((7, 2)), "x_test": np.array([[1, 1], [1, 1e39]])},
+            r"x_test\[1\] holds",
+        ),
         ({"x_train": np.zeros((7, 4, 5, 3))}, "images are float64"),
         ({"x_train": np.zeros((7, 60), np.uint8)}, r"expected \(60,\), as in training"),
         ({"x_test": np.zeros((2, 4, 5, 1), np.uint8)}, "as in training"),
@@ -151,3 +160,41 @@ def test_npz_rejects_bad_files(tmp_path):
         file.write_bytes(damaged)
         with pytest.raises(ValueError, match=r"data\.npz' cannot be read as a \.npz archive"):
             npz(path=str(file))
+
+
+def test_npz_float_images_are_normalised_like_their_bytes(tmp_path):
+    arrays = npz_arrays()
+    np.savez(tmp_path / "bytes.npz", **arrays)
+    floats = {name: arrays[name] / 255 for name in ("x_train", "x_test")}
+    np.savez(tmp_path / "floats.npz", **arrays | floats)
+    sets = [npz(path=tmp_path / name) for name in ("bytes.npz", "floats.npz")]
+    assert [each.scale for each in sets] == [255, 1]
+    one, other = (normalize(d.test[np.arange(2)][0], d.mean, d.std, d.scale) for d in sets)
+    np.testing.assert_allclose(one, other, atol=1e-5)
+
+
+def test_npz_features_stay_raw(tmp_path):
+    x = np.arange(14.0).reshape(7, 2)
+    np.savez(tmp_path / "data.npz", **npz_arrays(x_train=x, x_test=x[:2]))
+    dataset = npz(path=tmp_path / "data.npz")
+    np.testing.assert_array_equal(dataset.train[np.arange(7)][0], x)
+    assert (dataset.mean, dataset.std, dataset.scale) == ((6, 7), (4, 4), 1)
+
+
+def test_headers_are_checked_before_memory_is_allocated(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "memory", lambda: 2**30)
+    file = tmp_path / "data.npz"
+    with zipfile.ZipFile(file, "w") as archive:
+        for name in npz_arrays():
+            with archive.open(f"{name}.npy", "w") as stream:
+                header = {"descr": "|u1", "fortran_order": False, "shape": (10**9, 28, 28)}
+                np.lib.format.write_array_header_1_0(stream, header)
+    with pytest.raises(ValueError, match=r"'x_train' claims .*730.2 GiB.* holds 0 bytes"):
+        npz(path=file)
+    huge = bytes.fromhex("00000803 3b9aca00 0000001c 0000001c")
+    with pytest.raises(ValueError, match=r"ubyte\.gz, whose header .* needs 730\.2 GiB"):
+        idx(path=write_idx(tmp_path, zipped=True, train_images=huge))
+    np.savez_compressed(file, **npz_arrays())
+    monkeypatch.setattr(limits, "memory", lambda: 500)
+    with pytest.raises(ValueError, match="its content needs"):
+        npz(path=file)

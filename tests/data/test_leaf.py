@@ -112,7 +112,11 @@ GOOD = images([0, 1])
         ({"a": ([[1.0]], [-1])}, (), "y holds other values: allowed are classes"),
         ({"a": ([[1.0]], [0.5])}, (), "y holds other values: allowed are classes"),
         ({"a": ([[1.0]], [float("nan")])}, (), "y holds other values: allowed are classes"),
-        ({"a": ([[float("inf")]], [0])}, (), r"x is \[1, 1\]: allowed are finite numbers"),
+        ({"a": ([[float("inf")]], [0])}, (), r"x\[0\] holds null, NaN or infinity"),
+        ({"a": ([[1e39]], [0])}, (), "too large for float32"),
+        ({"a": ([[10**400]], [0])}, (), "x and y are of other kinds"),
+        ({"a": (GOOD[0], [0, 2 * 10**9])}, (), "more than 1,048,576 classes"),
+        ({"a": GOOD}, (), "test labels hold 2, but the training labels end at 1"),
         ({"a": ([1.0], [0])}, (), r"x is \[1\]: allowed are finite numbers"),
         ({"a": ([], [])}, (), "train' holds no example: allowed are some of each part"),
         (
@@ -141,6 +145,8 @@ def test_bad_files(train, shape, message, tmp_path):
         '{"users": ["a"], "user_data": {}}',
         '{"users": ["a"], "user_data": {"a": {"x": 1, "y": 2}}}',
         '{"users": 3, "user_data": {}}',
+        '{"users": ["a", "a"], "user_data": {"a": {"x": [], "y": []}}}',
+        '{"users": ["a"], "user_data": {"a": {"x": [], "y": []}, "a": {"x": [], "y": []}}}',
     ],
 )
 def test_files_of_another_format(content, tmp_path):
