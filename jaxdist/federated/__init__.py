@@ -8,6 +8,7 @@ has.
 from collections.abc import Callable
 
 from jaxdist.federated import feature_skew, label_skew, splits
+from jaxdist.federated.accounting import epsilon
 from jaxdist.federated.agenda import Agenda, Fleet, Pace, Together, Visits
 from jaxdist.federated.base import Algorithm, Reply, Solver, Total
 from jaxdist.federated.cohorts import Cohort
@@ -33,7 +34,7 @@ from jaxdist.federated.plan import Plan
 from jaxdist.federated.program import Server
 from jaxdist.federated.rounds import Rounds
 from jaxdist.federated.scaffold import scaffold
-from jaxdist.federated.uplink import compressed, epsilon, message_bytes, private, robustly
+from jaxdist.federated.uplink import compressed, message_bytes, private, robustly
 
 ALGORITHMS: dict[str, Callable[..., Algorithm]] = {
     "fedavg": fedavg,

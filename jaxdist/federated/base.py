@@ -83,6 +83,22 @@ class Total(NamedTuple):
     group: jax.Array | int = 0
 
 
+class Privacy(NamedTuple):
+    """The Gaussian mechanism that `private` put around an algorithm.
+
+    Attributes:
+        noise: the noise multiplier, above 0.
+        delta: at which a run reports its epsilon; None for the default.
+        client: the function that clips, by which a run notices that it was replaced or wrapped.
+        server: the function that adds the noise, likewise.
+    """
+
+    noise: float
+    delta: float | None
+    client: Callable[..., Reply]
+    server: Callable[..., tuple[Tree, Tree]]
+
+
 class Algorithm(NamedTuple):
     """A federated algorithm, written for one client and for the server.
 
@@ -104,6 +120,8 @@ class Algorithm(NamedTuple):
         agenda: `agenda(fleet)`, who is visited when and with which model; None for synchronous
             rounds of a cohort.
         wrong: what is wrong with a reply that is not finite, for the log.
+        privacy: set by `private` if it adds noise; the server then also acts in rounds without
+            replies.
     """
 
     client: "Callable[[Local, Tree, Tree], Reply]"
@@ -119,6 +137,7 @@ class Algorithm(NamedTuple):
     compressor: Compressor | None = None
     agenda: Callable[[Fleet], Agenda] | None = None
     wrong: str = "not finite"
+    privacy: Privacy | None = None
 
 
 def difference(new: Tree, old: Tree) -> Tree:

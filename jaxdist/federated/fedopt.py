@@ -106,7 +106,7 @@ def fedadam(
         tau: adaptivity constant added to the denominator of the server's step, above 0.
         init_v: initial second moment v: "tau2" for tau^2 as in the paper, or "zero" as in Flower.
         bias_correction: multiply the server learning rate by sqrt(1 - b2^t) / (1 - b1^t) in round t
-            = 1, 2, ..., as Flower does.
+            = 1, 2, ..., as Adam does. Flower uses t + 1 in place of t, so its steps differ.
         weighting: client weights p_i: "examples" for weights proportional to the clients' numbers
             of examples, or "uniform".
 

@@ -113,8 +113,9 @@ def one_worker(
             staleness=about.staleness,
             group=about.group,
         )
-        new = algorithm.server(server.params, server.state, result)
-        params, state = choose(total.replies > 0, new, (server.params, server.state))
+        params, state = new = algorithm.server(server.params, server.state, result)
+        if algorithm.privacy is None:  # a model left unchanged would reveal that nobody replied
+            params, state = choose(total.replies > 0, new, (server.params, server.state))
         left_out = server.left_out + total.left_out.astype(jnp.int32)
         metrics = {
             "loss": total.loss / total.weight,  # NaN if there is no reply

@@ -19,7 +19,7 @@ from jaxdist.federated.plan import Plan
 from jaxdist.federated.program import Server, Shared, one_reply, one_worker
 from jaxdist.federated.states import Resident, Stored
 from jaxdist.federated.store import index
-from jaxdist.federated.uplink import message_bytes
+from jaxdist.federated.uplink import check_accounted, message_bytes, privacy_spent
 from jaxdist.tasks import Task
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed, Progress
@@ -43,7 +43,7 @@ class Rounds(Way):
     with what another client came to.
 
     The workers' parameters are the server's model. A reply that is not finite is left out and
-    counted; a round without replies changes nothing.
+    counted; a round without replies changes nothing, unless the algorithm adds noise for privacy.
 
     Attributes:
         algorithm: what clients and server do.
@@ -59,7 +59,8 @@ class Rounds(Way):
 
     Raises:
         ValueError: by `check`, if the clients, the cohort or the solver do not fit, or the model
-            has BatchNorm statistics.
+            has BatchNorm statistics; by `make_advance`, if the privacy accountant does not cover
+            the run.
     """
 
     algorithm: Algorithm
@@ -149,8 +150,14 @@ class Rounds(Way):
 
     def _keeps(self, run: Run) -> bool:
         """Whether clients have a state."""
-        make = lambda: self.algorithm.client_state(initial_model(run)[0])
-        return bool(jax.tree.leaves(jax.eval_shape(make)))
+        if run.task not in self._stateful:
+            make = lambda: self.algorithm.client_state(initial_model(run)[0])
+            self._stateful[run.task] = bool(jax.tree.leaves(jax.eval_shape(make)))
+        return self._stateful[run.task]
+
+    @functools.cached_property
+    def _stateful(self) -> dict[Task, bool]:
+        return {}
 
     def extra(self, run: Run, model: tuple[Any, Any]) -> Any:
         """The server's state, its kept models, and each client's state `[W, M, ...]`.
@@ -192,11 +199,20 @@ class Rounds(Way):
         """The rounds in which clients see as many examples as there are."""
         return self.plan(run).rounds_per_epoch
 
-    def counts(self, run: Run, done: int) -> dict[str, int]:
-        """Replies to the server, their bytes, and where they do so models that clients send."""
+    def counts(self, run: Run, done: int) -> dict[str, Any]:
+        """Uploads and their bytes; where they apply, models between clients, epsilon and delta."""
         replies, sends = self.plan(run).sent(done)
         counted = {"uploads": replies, "uplink_bytes": replies * self.reply_bytes(run)}
-        return counted | ({"sends": sends} if self.plan(run).rounds.chained else {})
+        counted |= {"sends": sends} if self.plan(run).rounds.chained else {}
+        return {**counted, **self._privacy(run, done)}
+
+    def _privacy(self, run: Run, done: int) -> dict[str, float]:
+        if (privacy := self.algorithm.privacy) is None:
+            return {}
+        check_accounted(self.algorithm, self.cohort)
+        rounds = done if run.until is None else run.steps  # an early stop depends on the data
+        sizes = {"clients": len(self.parts), "cohort": self.cohort.size}
+        return privacy_spent(privacy, rounds, **sizes, stateful=self._keeps(run))
 
     def reply_bytes(self, run: Run) -> int:
         """What a client sends the server in a round, as compressed as that is."""
@@ -223,6 +239,7 @@ class Rounds(Way):
     def make_advance(self, run: Run, traffic: Traffic, step: Step, feed: Feed) -> Advance:
         """Compiles the round."""
         del traffic, step
+        check_accounted(self.algorithm, self.cohort)  # not in `check`: stored runs must still open
         plan, workers, source = self.plan(run), run.workers, run.dataset.train
         states = Resident() if self.store is None else Stored(self, run)
         compiled = self.program(run)

@@ -10,7 +10,9 @@ import jax.numpy as jnp
 from jaxdist import compression, robust
 from jaxdist.checks import check_above, check_fraction, check_integer, check_least
 from jaxdist.compression import Compressor
-from jaxdist.federated.base import Algorithm, Reply, Tree, zeros
+from jaxdist.federated.accounting import epsilon
+from jaxdist.federated.base import Algorithm, Privacy, Reply, Tree, zeros
+from jaxdist.federated.cohorts import Cohort
 from jaxdist.robust import Aggregate
 from jaxdist.trees import wide
 
@@ -112,23 +114,29 @@ def robustly(algorithm: Algorithm, aggregate: str | Aggregate) -> Algorithm:
     return algorithm._replace(client=client, aggregate=chosen)
 
 
-def private(algorithm: Algorithm, *, clip: float, noise: float, cohort: int) -> Algorithm:
-    r"""Differential privacy of clients at the server: clipped changes, and Gaussian noise.
+def private(
+    algorithm: Algorithm, *, clip: float, noise: float, cohort: int, delta: float | None = None
+) -> Algorithm:
+    r"""Client-level differential privacy with a trusted server: clipped updates and Gaussian noise.
 
     x gets 1 / C (sum_i d_i min(1, clip / \|\|d_i\|\|) + N(0, (noise clip)^2)),   d_i = y_i - x
 
-    C is the size of the cohort, whoever replies. `epsilon` accounts for it. The noise is drawn from
-    the run's seed: a simulation of privacy, not a protection of the clients' data on this machine.
+    C is the size of the cohort, whoever replies. A client that drops out or whose update is not
+    finite contributes zero, and noise is added in every round. A run with noise reports "epsilon"
+    and "delta" (see `epsilon`). They cover the server's models, not the logged training metrics or
+    the checkpoints, and assume that the run's seed is secret, since it determines the noise.
 
     Args:
-        algorithm: the algorithm; all clients weigh alike.
-        clip: the largest norm of a change, above 0.
-        noise: standard deviation of the noise by `clip`, at least 0.
+        algorithm: the algorithm; all clients get equal weights. Do not wrap the result further.
+        clip: the largest norm of an update, above 0.
+        noise: the noise multiplier, at least 0; 0 only clips, which gives no privacy.
         cohort: C.
+        delta: at which a run reports its epsilon, in (0, 1). None for 1e-5, or 0.1 / N for N
+            clients if that is smaller.
 
     Raises:
         ValueError: for other values, or an algorithm with a first pass or an agenda; by the run, if
-            clients send anything but their change.
+            clients send anything but their update, or as `check_accounted`.
 
     Example:
         >>> from jaxdist.federated import fedavg
@@ -140,6 +148,8 @@ def private(algorithm: Algorithm, *, clip: float, noise: float, cohort: int) -> 
     check_above("clip", clip)
     check_least("noise", noise)
     check_integer("cohort", cohort, 1)
+    if delta is not None:
+        check_fraction("delta", delta, "(0, 1)")
     if algorithm.first is not None:
         raise ValueError("clip: allowed are algorithms whose clients send once in a round")
     if algorithm.agenda is not None:
@@ -162,42 +172,57 @@ def private(algorithm: Algorithm, *, clip: float, noise: float, cohort: int) -> 
             (total.replies * d + noise * clip * jax.random.normal(key, d.shape, d.dtype)) / cohort
             for d, key in zip(leaves, keys, strict=True)
         ]
-        return algorithm.server(params, state, total._replace(mean=tree.unflatten(noisy)))
+        # The wrapped server must see neither the number of replies nor the key of the noise.
+        replies = jnp.full_like(total.replies, cohort)
+        key = jax.random.fold_in(total.key, len(leaves)) if noise else total.key
+        released = total._replace(mean=tree.unflatten(noisy), replies=replies, key=key)
+        return algorithm.server(params, state, released)
 
-    return algorithm._replace(client=client, server=server, weighting="uniform")
+    privacy = Privacy(noise, delta, client, server) if noise else algorithm.privacy
+    return algorithm._replace(client=client, server=server, weighting="uniform", privacy=privacy)
 
 
-def epsilon(rounds: int, *, clients: int, cohort: int, noise: float, delta: float) -> float:
-    """The epsilon that rounds of `private` cost, by the accountant of dp-accounting.
-
-    Data sets are neighbours if one client's data are replaced, which changes the sum of a round by
-    up to 2 clip; cohorts are drawn uniformly without replacement. Renyi differential privacy.
-
-    Args:
-        rounds: how many.
-        clients: N.
-        cohort: C.
-        noise: as in `private`.
-        delta: in (0, 1).
+def check_accounted(algorithm: Algorithm, cohort: Cohort) -> None:
+    """Checks that `epsilon` covers rounds of an algorithm that adds noise.
 
     Raises:
-        ValueError: for other values, or where dp-accounting is not installed.
+        ValueError: if cohorts are not sampled uniformly, updates are aggregated robustly, or the
+            algorithm was changed after `private`.
     """
-    check_integer("rounds", rounds, 0)
-    check_integer("cohort", cohort, 1)
-    check_integer("clients", clients, cohort)
-    check_above("noise", noise)
-    check_fraction("delta", delta, "(0, 1)")
-    try:
-        import dp_accounting
-        from dp_accounting.rdp import RdpAccountant
-    except ImportError:
-        raise ValueError("epsilon needs dp-accounting: pip install dp-accounting") from None
-    relation = dp_accounting.NeighboringRelation.REPLACE_ONE
-    gaussian = dp_accounting.GaussianDpEvent(noise / 2)
-    event = dp_accounting.SampledWithoutReplacementDpEvent(clients, cohort, gaussian)
-    accountant = RdpAccountant(neighboring_relation=relation)
-    return float(accountant.compose(event, rounds).get_epsilon(delta))
+    if (privacy := algorithm.privacy) is None:
+        return
+    if cohort.sampling != "uniform":
+        raise ValueError(
+            f"sampling={cohort.sampling!r} is unsupported with noise={privacy.noise}: the privacy "
+            "accountant assumes that all clients are sampled equally often. Use "
+            "sampling='uniform', or noise=0 to clip without a privacy guarantee."
+        )
+    if algorithm.aggregate is not None:
+        raise ValueError(
+            f"robust aggregation is unsupported with noise={privacy.noise}: the noise is "
+            "calibrated to a sum of clipped updates. Use either robustly() or private()."
+        )
+    expected = {"client": privacy.client, "server": privacy.server, "weighting": "uniform"}
+    for name, value in (expected | {"first": None, "agenda": None}).items():
+        if getattr(algorithm, name) != value:
+            raise ValueError(
+                f"the algorithm's {name} was changed after private(), which voids the privacy "
+                "guarantee. Apply private() last, after compressed() or any other change."
+            )
+
+
+def privacy_spent(
+    privacy: Privacy, rounds: int, *, clients: int, cohort: int, stateful: bool
+) -> dict[str, float]:
+    """The "epsilon" and "delta" that a run reports.
+
+    A stateful client's update depends on the earlier rounds in which it was sampled, so sampling
+    is not independent between rounds and no amplification is claimed for it.
+    """
+    delta = min(1e-5, 0.1 / clients) if privacy.delta is None else privacy.delta
+    sampled = clients if stateful else cohort
+    spent = epsilon(rounds, clients=clients, cohort=sampled, noise=privacy.noise, delta=delta)
+    return {"epsilon": spent, "delta": delta}
 
 
 def _change(reply: Reply, params: Tree, argument: str) -> Tree:

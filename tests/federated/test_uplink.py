@@ -116,18 +116,24 @@ def test_the_noise_is_gaussian_and_the_same_on_all_workers():
     assert abs(noise.mean()) < 0.5
 
 
-def test_epsilon():
-    """More rounds cost more, more noise less; without sampling it is the Gaussian mechanism's."""
-    pytest.importorskip("dp_accounting")
-    of = {"clients": 1000, "cohort": 10, "noise": 2.0, "delta": 1e-5}
-    few, many = epsilon(10, **of), epsilon(1000, **of)
-    assert 0 < few < many
-    assert epsilon(1000, **of | {"noise": 4.0}) < many
-    # of a Gaussian of multiplier 5, by Renyi divergence: alpha / 50 + log(1 / delta) / (alpha - 1)
-    alpha = np.linspace(1.01, 200, 100_000)
-    bound = (alpha / 50 + np.log(1e5) / (alpha - 1)).min()
-    alone = epsilon(1, clients=10, cohort=10, noise=10.0, delta=1e-5)
-    assert 0.5 * bound < alone <= bound
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("clients", "cohort", "noise"),
+    [(1000, 10, 2.0), (30, 10, 1.0), (30, 29, 4.0), (100, 1, 0.1), (10**6, 100, 20.0), (9, 9, 3.0)],
+)
+def test_epsilon(clients, cohort, noise):
+    """Against dp-accounting: at each order the smaller divergence, with or without sampling."""
+    dp = pytest.importorskip("dp_accounting")
+    gaussian = dp.GaussianDpEvent(noise / 2)
+    sampled, unsampled = (
+        dp.rdp.RdpAccountant(neighboring_relation=dp.NeighboringRelation.REPLACE_ONE).compose(event)
+        for event in (dp.SampledWithoutReplacementDpEvent(clients, cohort, gaussian), gaussian)
+    )
+    divergence = np.minimum(sampled.rdp, unsampled.rdp)
+    for rounds, delta in ((1, 1e-7), (100, 1e-5), (10_000, 1e-9)):
+        expected, _ = dp.rdp.compute_epsilon(sampled.orders, rounds * divergence, delta)
+        found = epsilon(rounds, clients=clients, cohort=cohort, noise=noise, delta=delta)
+        assert found == pytest.approx(expected, rel=1e-9)
 
 
 @pytest.mark.parametrize(
