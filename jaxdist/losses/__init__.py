@@ -9,6 +9,7 @@ from collections.abc import Callable
 from jaxdist.losses.concordance import concordance, expectation, masked_mean, nearest_bin
 from jaxdist.losses.disentangling import center_pull, confusion, gradient_reversal, uniform_mse
 from jaxdist.losses.lnsr import lnsr
+from jaxdist.losses.logits import has_prediction, is_correct, predicted_class
 from jaxdist.losses.output_regularized import (
     Loss,
     cross_entropy,
@@ -42,7 +43,9 @@ __all__ = [
     "dcg",
     "expectation",
     "gradient_reversal",
+    "has_prediction",
     "heatmap_focal",
+    "is_correct",
     "lnsr",
     "masked_mean",
     "ndcg",
@@ -52,6 +55,7 @@ __all__ = [
     "pairwise_logistic",
     "pixel_cross_entropy",
     "plain",
+    "predicted_class",
     "soft_cross_entropy",
     "soft_dice",
     "softmax_list",

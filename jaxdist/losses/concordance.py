@@ -4,6 +4,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist.checks import check_integer
+from jaxdist.losses.logits import widened
 
 
 def concordance(a: jax.Array, b: jax.Array, mask: jax.Array | None = None) -> jax.Array:
@@ -30,6 +31,7 @@ def concordance(a: jax.Array, b: jax.Array, mask: jax.Array | None = None) -> ja
     if not a.shape == b.shape == mask.shape:
         shapes = ", ".join(str(list(each.shape)) for each in (a, b, mask))
         raise ValueError(f"a, b and mask of shapes {shapes}: allowed is one for all")
+    a, b = widened(a), widened(b)
     mean = lambda values: masked_mean(values, mask)
     apart, from_a, from_b = mean(a) - mean(b), a - mean(a), b - mean(b)
     spread = mean(jnp.square(from_a)) + mean(jnp.square(from_b)) + jnp.square(apart)
@@ -43,7 +45,7 @@ def masked_mean(values: jax.Array, mask: jax.Array) -> jax.Array:
         >>> masked_mean(jnp.array([1.0, 2.0, 9.0]), jnp.array([True, True, False])).item()
         1.5
     """
-    return jnp.where(mask, values, 0).sum() / jnp.maximum(mask.sum(), 1)
+    return jnp.where(mask, widened(values), 0).sum() / jnp.maximum(widened(mask).sum(), 1)
 
 
 def expectation(logits: jax.Array, low: float = -1.0, high: float = 1.0) -> jax.Array:
@@ -61,6 +63,7 @@ def expectation(logits: jax.Array, low: float = -1.0, high: float = 1.0) -> jax.
         >>> round(expectation(jnp.zeros(20).at[14].set(3.0)).item(), 6)
         0.231301
     """
+    logits = widened(logits)
     return jax.nn.softmax(logits) @ jnp.linspace(low, high, logits.shape[-1], dtype=logits.dtype)
 
 
@@ -81,5 +84,5 @@ def nearest_bin(values: jax.Array, n: int, low: float = -1.0, high: float = 1.0)
         [12, 0]
     """
     check_integer("n", n, 2)
-    places = jnp.rint((values - low) / (high - low) * (n - 1))
+    places = jnp.rint((widened(values) - low) / (high - low) * (n - 1))
     return jnp.clip(places, 0, n - 1).astype(jnp.int32)

@@ -5,6 +5,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
+from jaxdist.losses.logits import widened
 from jaxdist.losses.output_regularized import check_range
 
 
@@ -40,7 +41,7 @@ def confusion(logits: jax.Array) -> jax.Array:
 
     Reference: Tzeng et al. 2015 (arXiv 1510.02192), from memory.
     """
-    return -jax.nn.log_softmax(logits).mean()
+    return -jax.nn.log_softmax(widened(logits)).mean()
 
 
 def uniform_mse(logits: jax.Array) -> jax.Array:
@@ -55,7 +56,7 @@ def uniform_mse(logits: jax.Array) -> jax.Array:
 
     Reference: as read in the code of IERN (arXiv 2107.12096).
     """
-    return jnp.square(jax.nn.softmax(logits) - 1 / logits.shape[-1]).mean()
+    return jnp.square(jax.nn.softmax(widened(logits)) - 1 / logits.shape[-1]).mean()
 
 
 def center_pull(features: jax.Array, centers: jax.Array, labels: jax.Array) -> jax.Array:
@@ -79,4 +80,4 @@ def center_pull(features: jax.Array, centers: jax.Array, labels: jax.Array) -> j
     Reference: as read in the code of IERN (arXiv 2107.12096).
     """
     check_range(centers.T, labels)
-    return jnp.square(features - centers[labels]).sum() / len(features)
+    return jnp.square(widened(features) - centers[labels]).sum() / len(features)

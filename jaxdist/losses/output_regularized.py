@@ -14,6 +14,7 @@ import numpy as np
 import optax
 
 from jaxdist.checks import check_least
+from jaxdist.losses.logits import widened
 from jaxdist.names import lookup
 
 Loss = Callable[[jax.Array, jax.Array], jax.Array]
@@ -32,7 +33,7 @@ def cross_entropy(logits: jax.Array, labels: jax.Array) -> jax.Array:
     """
     logits, labels = map(_array, (logits, labels))
     check_labels(logits, labels)
-    return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean()
+    return optax.softmax_cross_entropy_with_integer_labels(widened(logits), labels).mean()
 
 
 def output_regularized(*, coef: float = 0.1, kind: Kind = "label_smoothing") -> Loss:
@@ -129,7 +130,8 @@ def symmetry_gap(logits: jax.Array) -> jax.Array:
         logits: `[..., K]` of several examples x.
 
     Returns:
-        The gap, a scalar in [0, 1]; 0 if all logits of each example are equal.
+        The gap, a scalar in [0, 1]; 0 if all logits of each example are equal, and NaN if one is
+        not finite.
 
     Example:
         >>> u = jax.random.normal(jax.random.key(0), (100, 10))
@@ -147,7 +149,7 @@ def symmetry_gap(logits: jax.Array) -> jax.Array:
     near = jnp.log1p(jnp.expm1(jnp.where(small[:, None], z, 0)).mean(1))
     excess = jnp.where(small, near, jax.nn.logsumexp(z, 1) - np.log(z.shape[1]))
     spread = (excess[:, None] - z).std()
-    return jnp.where(spread > 0, excess.std() / jnp.where(spread > 0, spread, 1), 0)
+    return jnp.where(spread == 0, 0, excess.std() / jnp.where(spread == 0, 1, spread))
 
 
 def _confidence(logits, log_p):

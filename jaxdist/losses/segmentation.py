@@ -6,6 +6,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from jaxdist.losses.logits import widened
 from jaxdist.losses.output_regularized import check_labels, check_range
 
 IGNORED = -1
@@ -40,7 +41,7 @@ def pixel_cross_entropy(
             f"weights={weights}: allowed is one for each of {logits.shape[-1]} classes"
         )
     weight = jnp.where(counts, each[labels], 0)
-    nats = optax.softmax_cross_entropy_with_integer_labels(logits, labels)
+    nats = optax.softmax_cross_entropy_with_integer_labels(widened(logits), labels)
     total = weight.sum()
     return (weight * nats).sum() / jnp.where(total > 0, total, 1)
 
@@ -68,7 +69,7 @@ def soft_dice(logits: jax.Array, labels: jax.Array, *, eps: float = 1e-6) -> jax
     """
     counts = _counted(logits, labels)[..., None]
     truth = jnp.where(counts, jax.nn.one_hot(labels, logits.shape[-1]), 0)
-    p = jnp.where(counts, jax.nn.softmax(logits), 0)
+    p = jnp.where(counts, jax.nn.softmax(widened(logits)), 0)
     over = lambda a: a.reshape(len(a), -1).sum(1)
     both = over(jnp.square(p)) + over(jnp.square(truth))
     return (1 - 2 * over(p * truth) / (both + eps)).mean()
@@ -101,6 +102,7 @@ def heatmap_focal(
     """
     if logits.shape != heat.shape:
         raise ValueError(f"heat is {list(heat.shape)}: allowed is that of {list(logits.shape)}")
+    logits, heat = widened(logits), widened(heat)
     p, is_center = jax.nn.sigmoid(logits), heat == 1
     there = -((1 - p) ** alpha) * jax.nn.log_sigmoid(logits)
     elsewhere = -((1 - heat) ** beta) * p**alpha * jax.nn.log_sigmoid(-logits)

@@ -46,6 +46,8 @@ class Model(NamedTuple):
             the model has none.
         finish: `finish(params, state, h) -> y`, what `apply` gives in evaluation mode for an x with
             the deepest map h; None without `stages`.
+        features: `features(params, state, x) -> [B, ...]`, the input of the last layer in
+            evaluation mode; None where the model does not offer it.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -57,6 +59,7 @@ class Model(NamedTuple):
     tensor_axis: Callable[[str], int | None] | None = None
     stages: Callable[[Params, State, jax.Array], tuple[jax.Array, ...]] | None = None
     finish: Callable[[Params, State, jax.Array], jax.Array] | None = None
+    features: Callable[[Params, State, jax.Array], jax.Array] | None = None
 
 
 def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> Model:
@@ -136,6 +139,9 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
     def finish(params, state, h):
         return run(evaluation, params, state, h, call=lambda module, h: module.finish(h))[0]
 
+    def features(params, state, x):
+        return run(evaluation, params, state, x, call=_below_last_layer)[0]
+
     layers, staged = getattr(module, "chain", None), hasattr(module, "maps")
 
     def chain(params, state, key=None):
@@ -165,7 +171,14 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
         getattr(module, "tensor_axis", None),
         stages if staged else None,
         finish if staged else None,
+        features if layers is not None else None,
     )
+
+
+def _below_last_layer(module: Any, h: jax.Array) -> jax.Array:
+    for layer in list(module.chain().values())[:-1]:
+        h = layer(h)
+    return h
 
 
 def _draw(params, key):

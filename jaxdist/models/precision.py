@@ -34,7 +34,7 @@ def compute_in(module: nnx.Module, dtype: Any) -> None:
 
 def widened(tree: Any) -> Any:
     """The tree with its real numbers in float32 or wider."""
-    return jax.tree.map(lambda x: wide(x) if is_real(x) else x, tree)
+    return jax.tree.map(lambda x: wide(jnp.asarray(x)) if is_real(x) else x, tree)
 
 
 def _promote(arrays, /, *, dtype=None, inexact=True):

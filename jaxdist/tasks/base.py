@@ -6,6 +6,8 @@ from typing import Any, NamedTuple
 
 import jax
 
+from jaxdist.models import Model
+
 Batch = Any
 Params = Any
 State = Any
@@ -92,12 +94,15 @@ class Task(NamedTuple):
             task without.
         criterion: `criterion(outputs, batch) -> scalar`, the mean loss in evaluation mode of what
             `predict` gives; measures of sharpness need both.
-        features: `features(params, state, batch) -> [B, ...]`, what the model's last layer gets;
-            None for a model without layers by name.
+        features: `features(params, state, batch) -> [B, ...]`, what the model's last layer gets,
+            in evaluation mode; None for a model without layers by name.
         forward: `forward(params, state, batch, key) -> (outputs, state)`, what `predict` gives, but
             in training mode; None for a task without.
         probe: the loss, as `loss`, of the gradients that rules ask for besides a step's own; None
             for `loss` itself.
+        pixel_range: `pixel_range() -> (black, white)`, the range of the images in a batch, which
+            attacks rescale to [0, 1]; None for 0 to 255.
+        model: the network, whose feature maps `jaxdist.explain.view_of` offers; or None.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -112,6 +117,8 @@ class Task(NamedTuple):
     features: Callable[[Params, State, Batch], jax.Array] | None = None
     forward: Callable[[Params, State, Batch, jax.Array], tuple[Any, State]] | None = None
     probe: Callable[..., tuple[jax.Array, tuple[State, dict[str, jax.Array]]]] | None = None
+    pixel_range: Callable[[], tuple[float, float]] | None = None
+    model: Model | None = None
 
     @property
     def sample(self) -> Callable[[Params, State, Batch, jax.Array], Any] | None:

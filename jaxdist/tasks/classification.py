@@ -5,7 +5,7 @@ from jax import lax
 
 from jaxdist.checks import check_integer
 from jaxdist.data import Dataset
-from jaxdist.losses import cross_entropy
+from jaxdist.losses import cross_entropy, has_prediction, is_correct
 from jaxdist.losses.output_regularized import check_labels
 from jaxdist.models import Model
 from jaxdist.tasks.base import Headline, Task
@@ -25,7 +25,7 @@ def classification(
     """Single-label classification; reports accuracy and cross-entropy.
 
     Batches are (x `[B, ...]`, y int `[B]`), or y `[B, T]` for a class at each of T places, whose
-    accuracy is the mean over the places.
+    accuracy is the mean over the places. Logits with NaN or positive infinity count as wrong.
 
     Args:
         model: gives logits `[B, ..., K]`.
@@ -59,9 +59,9 @@ def classification(
 
     def measure(logits, y):
         check_labels(logits, y, dataset.num_classes)
-        measured = {"accuracy": _of_examples(logits.argmax(-1) == y)}
+        measured = {"accuracy": _of_examples(is_correct(logits, y))}
         if top > 1:
-            among = (lax.top_k(logits, top)[1] == y[..., None]).any(-1)
+            among = (lax.top_k(logits, top)[1] == y[..., None]).any(-1) & has_prediction(logits)
             measured[f"top_{top}_accuracy"] = _of_examples(among)
         return measured
 

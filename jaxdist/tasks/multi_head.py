@@ -8,7 +8,7 @@ import numpy as np
 
 from jaxdist.checks import check_least
 from jaxdist.data import Dataset
-from jaxdist.losses import cross_entropy
+from jaxdist.losses import cross_entropy, is_correct
 from jaxdist.models import Model
 from jaxdist.names import lookup
 from jaxdist.tasks.base import Task
@@ -77,7 +77,7 @@ def multi_head(
         return of
 
     def measure(outputs, y):
-        right = of_heads(lambda logits, y: logits.argmax(-1) == y, outputs, y)
+        right = of_heads(is_correct, outputs, y)
         nats = of_heads(jax.vmap(cross_entropy), outputs, y)
         measured = {f"{name}_accuracy": each for name, each in zip(names, right, strict=True)}
         measured |= {f"{name}_loss": each for name, each in zip(names, nats, strict=True)}

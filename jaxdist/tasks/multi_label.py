@@ -57,7 +57,8 @@ def multi_label(
         return of
 
     def measure(logits, y):
-        predicted, has = logits > 0, y > 0
+        has = y > 0
+        predicted = jnp.where(jnp.isnan(logits), ~has, logits > 0)  # NaN is always wrong
         return {
             "subset_accuracy": (predicted == has).all(-1),
             "hamming_loss": predicted != has,

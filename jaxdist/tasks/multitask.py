@@ -10,6 +10,7 @@ import optax
 from jaxdist.checks import check_above, check_between, check_unused
 from jaxdist.data import Dataset
 from jaxdist.losses import concordance, expectation, masked_mean, nearest_bin, soft_cross_entropy
+from jaxdist.losses.logits import predicted_class, widened
 from jaxdist.models import Model
 from jaxdist.names import lookup
 from jaxdist.tasks.base import Headline, Task
@@ -86,7 +87,7 @@ def multitask(
 
     def apply(params, state, x, train, key=None):
         outputs, state = model.apply(params, state, x, train, key)
-        return jnp.concatenate([jax.nn.log_softmax(z) for z in split(outputs)], -1), state
+        return jnp.concatenate([jax.nn.log_softmax(z) for z in split(widened(outputs))], -1), state
 
     def of_heads(outputs, y):
         """(name, logits, which labels are there, labels) of each head."""
@@ -137,7 +138,7 @@ def multitask(
             else:
                 true, predicted = (
                     there[:, None] * jax.nn.one_hot(each, logits.shape[-1])
-                    for each in (labels.astype(jnp.int32), logits.argmax(-1))
+                    for each in (labels.astype(jnp.int32), predicted_class(logits))
                 )
                 sums = jnp.stack([true * predicted, true, predicted], -1)
             measured[name] = sums

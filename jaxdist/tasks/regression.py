@@ -1,5 +1,6 @@
 """Regression: real numbers for each example."""
 
+import functools
 from typing import Literal
 
 import jax
@@ -47,9 +48,15 @@ def regression(
     def loss(outputs, y):
         return of(outputs - _like(y, outputs)).mean()
 
+    @functools.cache
+    def origin() -> np.ndarray:
+        """One test target. In float32, the variance of targets far from 0 is lost to rounding."""
+        return np.asarray(dataset.test[np.zeros(1, np.int64)][1]).reshape(1, -1)
+
     def measure(outputs, y):
         y = _like(y, outputs).reshape(len(outputs), -1)
         apart = outputs.reshape(y.shape) - y
+        y = y - origin().astype(y.dtype)
         squares = {"squared": jnp.square(apart), "y_squared": jnp.square(y)}
         return squares | {"absolute": jnp.abs(apart), "y": y}
 

@@ -8,7 +8,7 @@ import numpy as np
 
 from jaxdist.checks import check_least
 from jaxdist.data import Dataset
-from jaxdist.losses import pixel_cross_entropy, soft_dice
+from jaxdist.losses import pixel_cross_entropy, predicted_class, soft_dice
 from jaxdist.models import Model
 from jaxdist.tasks.base import Headline, Task
 from jaxdist.tasks.supervised import supervised
@@ -27,6 +27,7 @@ def segmentation(
         IoU_k = |predicted k and true k| / |predicted k or true k|, over all test images
 
     "mean_iou" is the mean over the classes that are there, "pixel_accuracy" that over the pixels.
+    A pixel with NaN logits counts as a miss of its true class.
 
     Args:
         model: gives logits `[B, H, W, K]`, as `jaxdist.models.unet`.
@@ -51,8 +52,11 @@ def segmentation(
 
     def measure(logits, y):
         classes = logits.shape[-1]
-        true, predicted = (jax.nn.one_hot(each, classes) for each in (y, logits.argmax(-1)))
-        return {"confusion": jnp.einsum("bhwi,bhwj->bij", true, predicted)}
+        true, predicted = (jax.nn.one_hot(each, classes) for each in (y, predicted_class(logits)))
+        return {
+            "confusion": jnp.einsum("bhwi,bhwj->bij", true, predicted),
+            "unpredicted": (true * (1 - predicted.sum(-1, keepdims=True))).sum((1, 2)),
+        }
 
     return supervised(model, dataset, loss, pixel_cross_entropy, measure, MEAN_IOU, report=report)
 
@@ -61,10 +65,11 @@ def report(means: dict[str, np.ndarray], count: int) -> dict[str, float]:
     """The scores from the confusion `[true, predicted]`, in pixels of an image on average."""
     confusion = means["confusion"]
     hit = np.diagonal(confusion)
-    either = confusion.sum(0) + confusion.sum(1) - hit
+    true = confusion.sum(1) + means.get("unpredicted", 0)
+    either = confusion.sum(0) + true - hit
     there = either > 0
     return {
-        "mean_iou": float((hit[there] / either[there]).mean()),
-        "pixel_accuracy": float(hit.sum() / (confusion.sum() or 1)),
+        "mean_iou": float((hit[there] / either[there]).mean()) if there.any() else float("nan"),
+        "pixel_accuracy": float(hit.sum() / (true.sum() or 1)),
         "loss": float(means["loss"]),
     }

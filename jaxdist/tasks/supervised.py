@@ -1,5 +1,6 @@
 """What tasks on pairs (x, y) share: a model between normalised inputs and a loss."""
 
+import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -7,7 +8,9 @@ import jax
 
 from jaxdist._compat import run as old_run
 from jaxdist.data import Dataset, normalize
+from jaxdist.data.pixels import pixel_range
 from jaxdist.models import Model
+from jaxdist.models.precision import widened
 from jaxdist.tasks.base import Headline, Task
 
 Loss = Callable[[jax.Array, jax.Array], jax.Array]
@@ -26,6 +29,8 @@ def supervised(
     **fields: Callable,
 ) -> Task:
     """A task on batches (x `[B, ...]`, y `[B, ...]`): `loss(model(normalize(x)), y)`.
+
+    Outputs in bfloat16 or float16 are converted to float32 before any loss or metric sees them.
 
     Args:
         model: the network.
@@ -46,7 +51,8 @@ def supervised(
         return normalize(batch[0], dataset.mean, dataset.std, dataset.scale)
 
     def forward(params, state, batch, key):
-        return model.apply(params, state, inputs(batch), True, key)
+        outputs, state = model.apply(params, state, inputs(batch), True, key)
+        return widened(outputs), state
 
     def of_batch(params, state, batch, key):
         if len(batch) != 2:
@@ -59,7 +65,7 @@ def supervised(
         return loss(outputs, batch[1]), (state, {})
 
     def predict(params, state, batch):
-        return model.apply(params, state, inputs(batch), False)[0]
+        return widened(model.apply(params, state, inputs(batch), False)[0])
 
     def criterion(outputs, batch):
         return test_loss(outputs, batch[1])
@@ -76,6 +82,8 @@ def supervised(
         statistics = lambda params, state, batch: remeasure(params, state, inputs(batch))
 
     def below_the_last(params, state, batch):
+        if model.features is not None:
+            return model.features(params, state, inputs(batch))
         assert model.chain is not None
         h = inputs(batch)
         for layer in list(model.chain(params, state).values())[:-1]:
@@ -94,8 +102,10 @@ def supervised(
         statistics=statistics,
         predict=predict,
         criterion=criterion,
-        features=None if model.chain is None else below_the_last,
+        features=below_the_last if model.features or model.chain else None,
         forward=forward,
+        pixel_range=functools.cache(lambda: pixel_range(dataset)),
+        model=model,
         **fields,
     )
 
