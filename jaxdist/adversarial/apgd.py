@@ -8,8 +8,9 @@ import numpy as np
 from jax import lax
 
 from jaxdist.adversarial.ball import Ball
-from jaxdist.adversarial.pgd import Loss, Scores, losses_of
+from jaxdist.adversarial.pgd import Loss, Scores, in_float32, losses_of
 from jaxdist.checks import check_fraction, check_integer
+from jaxdist.losses import is_correct
 
 
 class _Point(NamedTuple):
@@ -32,6 +33,7 @@ class _Search(NamedTuple):
         rises: how often the loss rose since the last checkpoint, `[B]`.
         latest: the loss of the last step, before any going back, `[B]`.
         last: the best loss at the last checkpoint, and whether the step was halved there.
+        guided: whether any gradient so far had an entry that is not NaN, `[B]`.
     """
 
     at: _Point
@@ -42,6 +44,7 @@ class _Search(NamedTuple):
     rises: jax.Array
     latest: jax.Array
     last: tuple[jax.Array, jax.Array]
+    guided: jax.Array
 
 
 def apgd(
@@ -76,7 +79,8 @@ def apgd(
         rho: in (0, 1].
 
     Returns:
-        For each example the latest point that is of another class, or that of the largest loss.
+        For each example the latest point that is misclassified or has NaN logits, or else the
+        point of the largest loss.
 
     Raises:
         ValueError: as `pgd`.
@@ -91,9 +95,25 @@ def apgd(
 
     Reference: Croce, Hein 2020 (arXiv 2003.01690), as read in the code of torchattacks.
     """
+    return attack(scores, x, labels, ball=ball, key=key, steps=steps, loss=loss, rho=rho)[0]
+
+
+def attack(
+    scores: Scores,
+    x: jax.Array,
+    labels: jax.Array,
+    *,
+    ball: Ball,
+    key: jax.Array,
+    steps: int,
+    loss: Loss,
+    rho: float = 0.75,
+) -> tuple[jax.Array, jax.Array]:
+    """The images of `apgd`, and whether each ever had a gradient other than NaN, `[B]`."""
     check_integer("steps", steps, 1)
     check_fraction("rho", rho)
     ball.check(x)
+    scores, x, dtype = in_float32(scores, x)
     losses = losses_of(scores, x, labels, loss)
     labels, over = jnp.asarray(labels), (len(x),) + (1,) * (x.ndim - 1)
     choose = lambda which, a, b: jax.tree.map(
@@ -104,9 +124,12 @@ def apgd(
         of, back = jax.vjp(losses, x)
         return _Point(x, of, back(jnp.ones_like(of))[0])
 
+    def has_gradient(at: _Point) -> jax.Array:
+        return ~jnp.isnan(at.gradient).reshape(len(x), -1).all(1)
+
     def seen(x, wrong):
         """The latest images of another class, with these."""
-        fails = scores(x).argmax(-1) != labels
+        fails = ~is_correct(scores(x), labels)
         return choose(fails, x, wrong[0]), fails | wrong[1]
 
     def move(search, given):
@@ -129,6 +152,7 @@ def apgd(
             rises=jnp.where(window > 0, 0, rises),
             latest=new.loss,
             last=last,
+            guided=search.guided | has_gradient(new),
         ), None
 
     start = point(ball.random(key, x))
@@ -141,9 +165,10 @@ def apgd(
         rises=jnp.zeros(len(x), jnp.int32),
         latest=start.loss,
         last=(start.loss, jnp.ones(len(x), bool)),
+        guided=has_gradient(start),
     )
     search, _ = lax.scan(move, search, (np.arange(steps) == 0, _windows(steps)))
-    return choose(search.wrong[1], search.wrong[0], search.best.x)
+    return choose(search.wrong[1], search.wrong[0], search.best.x).astype(dtype), search.guided
 
 
 def _windows(steps: int) -> np.ndarray:

@@ -49,7 +49,8 @@ class Ball:
         low, high = pixels.min(), pixels.max()
         if not self.low <= low <= high <= self.high:
             raise ValueError(
-                f"x has pixels in [{low}, {high}]: allowed are [{self.low}, {self.high}]"
+                f"x has pixels in [{low}, {high}]: allowed are [{self.low}, {self.high}]. For "
+                "another range, give Ball its low and high, and a radius in the same units"
             )
 
     def project(self, x: jax.Array, center: jax.Array) -> jax.Array:
@@ -76,16 +77,26 @@ class Ball:
         return self.project(center + away, center)
 
     def step(self, x: jax.Array, gradient: jax.Array, size: float | jax.Array) -> jax.Array:
-        """X + size sign(g), or with l2 x + size g / (|g| + 1e-10); not projected.
+        """X + size sign(g), or with l2 x + size g / |g|; not projected.
+
+        Derivatives often fail at the ends of the pixel range, as that of a square root at 0. An
+        infinite entry of g counts as much as the example's largest finite one. A NaN entry does
+        too, pointing to the middle of the range, where the next step can find a gradient.
 
         Args:
             x: `[B, ...]`.
             gradient: g, of its shape.
             size: a number, or one for each example, `[B, 1, ...]`.
         """
+        inwards = jnp.where(x < (self.low + self.high) / 2, 1, -1)
+        sign = jnp.where(jnp.isnan(gradient), inwards, jnp.sign(gradient))
         if self.norm == "linf":
-            return x + size * jnp.sign(gradient)
-        return x + size * gradient / (_norm(gradient) + 1e-10)
+            return x + size * sign
+        finite = jnp.isfinite(gradient)
+        peak = jnp.where(finite, jnp.abs(gradient), 0).max(tuple(range(1, x.ndim)), keepdims=True)
+        # Divided by its peak, the gradient neither underflows nor overflows when it is squared.
+        direction = jnp.where(finite, gradient / jnp.where(peak > 0, peak, 1), sign)
+        return x + size * direction / jnp.maximum(_norm(direction), 1)
 
     def distance(self, x: jax.Array, center: jax.Array) -> jax.Array:
         """That of each example from its center in this norm, `[B]`."""

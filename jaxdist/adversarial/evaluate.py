@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -9,11 +10,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from jaxdist.adversarial.apgd import apgd
+from jaxdist.adversarial.apgd import attack as run_apgd
 from jaxdist.adversarial.ball import Ball
 from jaxdist.adversarial.pgd import Scores, losses_of
 from jaxdist.checks import check_integer, reject
 from jaxdist.data import shard_batch
+from jaxdist.losses import is_correct
 from jaxdist.names import lookup
 
 ATTACKS = {"apgd_ce": "cross_entropy", "apgd_margin": "margin", "apgd_dlr": "dlr"}
@@ -40,7 +42,8 @@ def robust_accuracy(
     """The accuracy on images that may each be changed within a ball, as far as attacks can tell.
 
     It is an upper bound: an example counts as right if it survives all attacks. Those that an
-    attack has got wrong are not attacked again.
+    attack has got wrong are not attacked again. NaN logits count as wrong. So does, with a
+    `RuntimeWarning`, an example that no attack could test because all its gradients were NaN.
 
     Args:
         scores: as of `robust_curve`.
@@ -99,7 +102,7 @@ def robust_curve(
         For each part what is left.
 
     Raises:
-        ValueError: if an attack is unknown, or an argument or a pixel out of range.
+        ValueError: if an attack is unknown, x is empty, or an argument or a pixel is out of range.
 
     Example:
         >>> weights = jnp.array([[1.0, -2.0, 0.5], [0.0, 1.0, 1.0]])
@@ -115,19 +118,23 @@ def robust_curve(
     if not len(parts) or not (np.diff([0, *parts]) > 0).all():
         reject("parts", parts, "numbers above 0 in increasing order")
     x, labels = np.asarray(x, np.float32), np.asarray(labels)
+    if not len(x):
+        raise ValueError(f"x of shape {list(x.shape)} is empty; an accuracy needs an example")
     ball.check(x)
     losses_of(scores, jnp.asarray(x), jnp.asarray(labels), "cross_entropy")  # checks what is given
 
     def attack(loss):
         def right(x, labels, key, radius):
             inside = dataclasses.replace(ball, radius=radius)
-            found = apgd(scores, x, labels, ball=inside, key=key, steps=steps, loss=loss)
-            return scores(found).argmax(-1) == labels
+            found, guided = run_apgd(
+                scores, x, labels, ball=inside, key=key, steps=steps, loss=loss
+            )
+            return is_correct(scores(found), labels), guided
 
         program, place = jax.jit(right), shard_batch if all_devices else tuple
-        return lambda x, labels, key, radius: program(*place((x, labels)), key, radius)
+        return lambda x, labels, key, radius: _tested(*program(*place((x, labels)), key, radius))
 
-    plain = jax.jit(lambda x, labels, key: scores(x).argmax(-1) == labels)
+    plain = jax.jit(lambda x, labels, key: is_correct(scores(x), labels))
     right = _over(plain, x, labels, np.ones(len(x), bool), key, batch)
     after, curve = dict.fromkeys(losses, right), []
     programs = {name: attack(loss) for name, loss in losses.items()}
@@ -143,6 +150,19 @@ def robust_curve(
         left = {name: float(each.mean()) for name, each in after.items()}
         curve.append(Robust(float(right.mean()), float(survives.mean()), left))
     return curve
+
+
+def _tested(right: jax.Array, guided: jax.Array) -> np.ndarray:
+    """Which examples survived an attack that had a gradient to follow."""
+    survived, tested = np.asarray(right), np.asarray(guided)
+    if (survived & ~tested).any():
+        warnings.warn(
+            "the gradient of scores is NaN in every pixel of some images, so they could not be "
+            "attacked and do not count as robust; jax_debug_nans finds the operation at fault",
+            RuntimeWarning,
+            stacklevel=2,
+        )
+    return survived & tested
 
 
 def _over(

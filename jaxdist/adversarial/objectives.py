@@ -43,7 +43,7 @@ def pgd(
     The attack's own loss is that of the task's evaluations. A step takes steps + 1 gradients.
 
     Args:
-        task: whose batches are (x, ...), x images of pixels 0..255.
+        task: whose batches are (x, ...), x being images within the task's `pixel_range`.
         epsilon: maximum norm of the perturbation, for pixels in [0, 1]; above 0.
         step_size: step size of the PGD attack; None uses 2.5 epsilon / steps.
         steps: number of PGD attack steps.
@@ -67,11 +67,11 @@ def pgd(
     ball, size = _attack(epsilon, step_size, steps, norm)
 
     def loss(params, state, batch, key):
-        x = _pixels(batch)
+        x, batch_of = _images(task, batch)
         begin = ball.random(_own(key), x)
-        value = _criterion(task, params, state, batch)
+        value = _criterion(task, params, state, batch_of)
         worst = ascend(value, x, begin, ball=ball, steps=steps, size=size)[-1]
-        return task.loss(params, state, _with(batch, worst), key)
+        return task.loss(params, state, batch_of(worst), key)
 
     return task._replace(loss=loss, probe=task.loss)
 
@@ -116,8 +116,8 @@ def trades(
     apart = _both_divergences if symmetric else _divergence
 
     def loss(params, state, batch, key):
-        x, held = _pixels(batch), lax.stop_gradient(params)
-        answers = lambda z: predict(held, state, _with(batch, z))
+        (x, batch_of), held = _images(task, batch), lax.stop_gradient(params)
+        answers = lambda z: predict(held, state, batch_of(z))
         fixed = answers(x)
         value = lambda z: apart(fixed, answers(z)).sum()
         begin = x + 0.001 * jax.random.normal(_own(key), x.shape)
@@ -125,7 +125,7 @@ def trades(
         total, (new, metrics) = task.loss(params, state, batch, key)
         clean, _ = forward(params, state, batch, key)
         check_labels(clean, batch[1])
-        other, _ = forward(params, state, _with(batch, worst), key)
+        other, _ = forward(params, state, batch_of(worst), key)
         divergence = apart(clean, other).mean()
         return total + beta * divergence, (new, metrics | {"divergence": divergence})
 
@@ -177,17 +177,18 @@ def rat(
     (forward,) = _needs(task, "forward")
 
     def loss(params, state, batch, key):
-        x = _pixels(batch)
+        x, batch_of = _images(task, batch)
         if len(batch) != 2:
             raise ValueError(f"batches of {len(batch)} parts: allowed for rat are (x, y)")
         begin, within = jax.random.split(_own(key))
-        value = _criterion(task, params, state, batch)
+        value = _criterion(task, params, state, batch_of)
         path = ascend(value, x, ball.random(begin, x), ball=ball, steps=steps, size=size)
         keys = jax.random.split(within, samples)
         points = [ball.project(region_point(path, k, region), x) for k in keys]
         repeated = lambda a: jnp.concatenate([a] * samples)
         near, y = jnp.concatenate(points), repeated(batch[1])
-        logits, new = forward(params, state, (255 * near, y), key)
+        inputs = jnp.concatenate([batch_of(point)[0] for point in points])
+        logits, new = forward(params, state, (inputs, y), key)
         check_labels(logits, y)
         distance = ball.distance(near, repeated(x)) / epsilon
         return smoothed(logits, y, smoothing * distance).mean(), (new, {})
@@ -251,20 +252,20 @@ def _attack(epsilon: float, step_size: float | None, steps: int, norm: Norm) -> 
     return Ball(epsilon, norm), size
 
 
-def _pixels(batch: Any) -> jax.Array:
-    """The images of a batch, in [0, 1]."""
+def _images(task: Task, batch: Any) -> tuple[jax.Array, Callable[[jax.Array], Any]]:
+    """The images of a batch in [0, 1], and a function that puts other such images into it."""
     x = batch[0] if isinstance(batch, tuple) else np.zeros(())
     if np.ndim(x) != 4:
         raise ValueError(
             f"x of shape {list(np.shape(x))}: adversarial training needs images, allowed are "
             f"batches (x, ...) with x [B, H, W, C]"
         )
-    return jnp.asarray(x, jnp.float32) / 255
-
-
-def _with(batch: Any, x: jax.Array) -> Any:
-    """The batch with other images."""
-    return 255 * x, *batch[1:]
+    low, high = (0.0, 255.0) if task.pixel_range is None else task.pixel_range()
+    given = jnp.asarray(x, jnp.float32)
+    inside = jnp.clip(given, low, high)
+    # A range found from a sample may miss a pixel, which must still move by epsilon at most.
+    offset = low + (given - inside)
+    return (inside - low) / (high - low), lambda z: (offset + (high - low) * z, *batch[1:])
 
 
 def _own(key: jax.Array) -> jax.Array:
@@ -272,13 +273,15 @@ def _own(key: jax.Array) -> jax.Array:
     return jax.random.fold_in(key, 0x617474)
 
 
-def _criterion(task: Task, params: Any, state: Any, batch: Any) -> Callable[[jax.Array], jax.Array]:
+def _criterion(
+    task: Task, params: Any, state: Any, batch_of: Callable[[jax.Array], Any]
+) -> Callable[[jax.Array], jax.Array]:
     """The summed loss in evaluation mode, as a function of the images."""
     predict, criterion = _needs(task, "predict", "criterion")
     held = lax.stop_gradient(params)
 
     def value(x):
-        other = _with(batch, x)
+        other = batch_of(x)
         return len(x) * criterion(predict(held, state, other), other)
 
     return value

@@ -6,11 +6,11 @@ from typing import Literal
 
 import jax
 import jax.numpy as jnp
-import optax
 from jax import lax
 
 from jaxdist.adversarial.ball import Ball
 from jaxdist.checks import check_above, check_choice, check_integer, check_key
+from jaxdist.losses.logits import widened
 from jaxdist.losses.output_regularized import check_labels, check_range
 from jaxdist.names import lookup
 
@@ -42,6 +42,10 @@ def pgd(
         cross_entropy: -ln softmax(z)_y
         margin:        max_{j != y} z_j - z_y
         dlr:           -(z_y - max_{j != y} z_j) / (z_(1) - z_(3) + 1e-12)
+
+    For the cross-entropy, the steps follow the log-odds ln(1 - p_y) - ln p_y. Its gradient has the
+    same direction, but does not underflow to 0 where a model is confident. Steps are taken in
+    float32 or wider; `scores` receives, and the result has, the floating-point type of x.
 
     Args:
         scores: `scores(x) -> [B, K]`, the logits, as those of a `jaxdist.explain.View`.
@@ -75,11 +79,12 @@ def pgd(
     check_above("step_size", size)
     check_choice("start", start, ("random", "center"))
     ball.check(x)
+    scores, x, dtype = in_float32(scores, x)
     of = losses_of(scores, x, labels, loss)
     begin = x if start == "center" else ball.random(check_key(key, "a random start"), x)
     value = lambda z: (-1 if targeted else 1) * of(z).sum()
     path = ascend(value, x, begin, ball=ball, steps=steps, size=size)
-    return path if keep_path else path[-1]
+    return (path if keep_path else path[-1]).astype(dtype)
 
 
 def fgsm(
@@ -131,10 +136,20 @@ def ascend(
     return jnp.concatenate([start[None], path])
 
 
+def in_float32(scores: Scores, x: jax.Array) -> tuple[Scores, jax.Array, jnp.dtype]:
+    """The scores and images to attack in float32 or wider, and the type that the model takes.
+
+    In bfloat16, a step of less than 1/512 would leave every bright pixel unchanged.
+    """
+    x = jnp.asarray(x)
+    dtype = x.dtype if jnp.issubdtype(x.dtype, jnp.floating) else widened(x).dtype
+    return lambda z: scores(z.astype(dtype)), widened(x), dtype
+
+
 def losses_of(
     scores: Scores, x: jax.Array, labels: jax.Array, loss: Loss
 ) -> Callable[[jax.Array], jax.Array]:
-    """The loss of each example, `[B]`, as a function of the images.
+    """What an attack maximises for each example, `[B]`, as a function of the images.
 
     Raises:
         ValueError: if the loss is unknown or not for so few classes, or a label is no class.
@@ -144,7 +159,13 @@ def losses_of(
     check_labels(logits, labels, 3 if loss == "dlr" else 2)
     check_range(logits, labels)
     labels = jnp.asarray(labels)
-    return lambda x: of(scores(x), labels)
+    return lambda x: of(widened(scores(x)), labels)
+
+
+def _log_odds(z: jax.Array, labels: jax.Array) -> jax.Array:
+    """An increasing function of the cross-entropy, ln(exp(CE) - 1), that does not saturate."""
+    own = jax.nn.one_hot(labels, z.shape[-1], dtype=bool)
+    return jax.nn.logsumexp(jnp.where(own, -jnp.inf, z), -1) - jnp.where(own, z, 0).sum(-1)
 
 
 def _margin(z: jax.Array, labels: jax.Array) -> jax.Array:
@@ -158,7 +179,7 @@ def _dlr(z: jax.Array, labels: jax.Array) -> jax.Array:
 
 
 _LOSSES: dict[str, Callable[[jax.Array, jax.Array], jax.Array]] = {
-    "cross_entropy": optax.softmax_cross_entropy_with_integer_labels,
+    "cross_entropy": _log_odds,
     "margin": _margin,
     "dlr": _dlr,
 }

@@ -20,9 +20,9 @@ import numpy as np
 from jaxdist import cli, explain, files, formats, pictures
 from jaxdist.adversarial import Ball, apgd, robust_curve
 from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
-from jaxdist.cli.sharpness import OF, points, runs_in
-from jaxdist.config import load, read_run
-from jaxdist.config.parts import make_model
+from jaxdist.cli.sharpness import OF, model_names, runs_in
+from jaxdist.config import load
+from jaxdist.losses import predicted_class
 from jaxdist.names import parse
 from jaxdist.reporting.seeds import spread
 from jaxdist.training import metrics, record
@@ -115,15 +115,22 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
             f"{list(x.shape[1:])}: allowed are runs with one class an image"
         )
     settings = {name: getattr(args, name) for name in ("epsilon", "norm", "steps", "examples")}
+    low, high = (opened.task.pixel_range or (lambda: (0.0, 255.0)))()
+    if (low, high) != (0, 255) or not opened.run.dataset.mean:
+        settings["pixel_range"] = [low, high]  # results stored without it assumed 0 to 255
+        print(f"{folder}: pixels from {low:g} to {high:g} are rescaled to [0, 1]", flush=True)
     result = {"step": opened.step, "settings": settings, "accuracies": {}}
     before = record.read_json(folder / FILE, "robustness")
     if before and before | {"accuracies": {}} == result:
         result = before
-    x, ball, key = x.astype(np.float32) / 255, Ball(args.epsilon, args.norm), jax.random.key(0)
-    if not (asked := points(opened, args.of, None)):
+    if not np.isfinite(x).all():
+        raise ValueError(f"workdir={str(folder)!r} has test images with NaN or infinite pixels")
+    x, key = (x.astype(np.float32) - low) / (high - low), jax.random.key(0)
+    ball = Ball(args.epsilon, args.norm, min(float(x.min()), 0.0), max(float(x.max()), 1.0))
+    if not (asked := model_names(opened, args.of)):
         raise ValueError(f"of={args.of}: allowed for {folder} are mean and workers")
-    for name, point in asked.items():
-        view = view_of(folder, opened.run.dataset, point)
+    for name in asked:
+        view = explain.view_of(opened, name.removeprefix("worker "))
         if args.explainers and name == next(iter(asked)):
             found = apgd(view.scores, x[:SHOWN], y[:SHOWN], ball=ball, key=key, steps=args.steps)
             draw_maps(view, x[:SHOWN], found, args.explainers, folder / "explanations.png")
@@ -143,12 +150,6 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
     return {name: result["accuracies"][name] for name in asked}
 
 
-def view_of(folder: Path, dataset: Any, point: Any) -> explain.View:
-    """One model of a run, as explanations and attacks see it."""
-    model = make_model(read_run(folder / record.CONFIG), dataset)
-    return explain.view(model, *point, mean=dataset.mean, std=dataset.std)
-
-
 def write(
     out: Path, found: Mapping[Path, Mapping[str, Accuracies]], args: argparse.Namespace
 ) -> None:
@@ -159,7 +160,6 @@ def write(
         for name, accuracies in models.items():
             label = run if args.of == ["mean"] else f"{run}, {name}"
             groups.setdefault(label, []).append(accuracies)
-    out.mkdir(parents=True, exist_ok=True)
     files.write_atomically(out / "robustness.md", text := table(groups, args.epsilon, args.norm))
     draw(groups, args.epsilon, out / "robustness.png")
     print(f"\n{text}\n{out / 'robustness.png'}")
@@ -198,8 +198,10 @@ def draw_maps(
     rows = len(x)
     columns: list[tuple[str, Any, Any]] = []
     for title, images in (("image", x), ("attacked", attacked)):
-        classes = np.asarray(view.scores(images).argmax(-1))
-        columns.append((title, images, [f"seen as {each}" for each in classes]))
+        predicted = np.asarray(predicted_class(view.scores(images)))
+        notes = [f"seen as {each}" if each >= 0 else "no prediction" for each in predicted]
+        columns.append((title, _displayable(images), notes))
+        classes = np.maximum(predicted, 0)
         for name, options in calls:
             maps = explain.EXPLAINERS[name](**options)(view, images, classes, key=jax.random.key(0))
             columns.append((name.replace("_", " "), maps, [""] * rows))
@@ -208,7 +210,12 @@ def draw_maps(
         panels = figure.subplots(rows, len(columns), squeeze=False)
         for j, (title, pixels, notes) in enumerate(columns):
             for i, axes in enumerate(panels[:, j]):
-                axes.imshow(np.squeeze(np.asarray(pixels[i])), cmap="gray")
+                axes.imshow(np.asarray(pixels[i]), cmap="gray")
                 axes.set(xticks=[], yticks=[], xlabel=notes[i])
                 axes.grid(False)
             panels[0, j].set_title(title)
+
+
+def _displayable(images: np.ndarray) -> np.ndarray:
+    """Images in colour if they have three channels, and otherwise the mean of their channels."""
+    return np.clip(images, 0, 1) if images.shape[-1] == 3 else np.mean(images, -1)

@@ -140,6 +140,12 @@ def read_measures(texts: Sequence[str] | None) -> dict[str, dict[str, Any]]:
     return {name: DEFAULTS.get(name, {}) | options for name, options in calls}
 
 
+def model_names(loaded: "Loaded", of: Sequence[str]) -> list[str]:
+    """The models that `--of` selects, without the workers that are not finite."""
+    finite = [f"worker {i}" for i in loaded.finite_workers]
+    return [name for name in loaded.names if name in of or ("workers" in of and name in finite)]
+
+
 def points(loaded: "Loaded", of: Sequence[str], stack: Any) -> "dict[str, Point]":
     """What there is to measure: "mean", "center" if the rule keeps one, "worker 0" and so on.
 
@@ -147,8 +153,7 @@ def points(loaded: "Loaded", of: Sequence[str], stack: Any) -> "dict[str, Point]
     re-estimates them, those of a stack of batches, `[N, B, ...]`. A worker that is not finite is
     left out.
     """
-    finite = [f"worker {i}" for i in loaded.finite_workers]
-    names = [name for name in loaded.names if name in of or ("workers" in of and name in finite)]
+    names = model_names(loaded, of)
     return {name: loaded.point(name.removeprefix("worker "), stack) for name in names}
 
 
@@ -178,7 +183,7 @@ def measure(
 
     opened = load(folder)
     run, config = opened.run, opened.run.description
-    key = str([config.get(slot) for slot in ("task", "model", "data")])
+    key = str([config.get(slot) for slot in ("task", "model", "data", "precision")])
     run = dataclasses.replace(run, task=tasks.setdefault(key, run.task))
     opened = dataclasses.replace(opened, run=run)
     data, sharding = _data(run, args)

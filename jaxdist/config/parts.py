@@ -1,5 +1,6 @@
 """Parts of a run that are made of several parts of its configuration."""
 
+import functools
 import inspect
 from collections.abc import Mapping
 from typing import Any
@@ -10,6 +11,7 @@ from jaxdist.adversarial.objectives import OWN_LOSS, standard
 from jaxdist.config.components import component
 from jaxdist.config.config import Augment, Config
 from jaxdist.data import Dataset, with_label_noise
+from jaxdist.data.pixels import pixel_range
 from jaxdist.models import PRECISIONS, Model
 from jaxdist.tasks import Task
 from jaxdist.workers import Workers
@@ -56,13 +58,17 @@ def make_task(config: Config, model: Model, dataset: Dataset) -> Task:
                 f"{config.task.factory!r} takes no {name}"
             )
     task = config.task(model, dataset, **{name: offered[name] for name in takes})
+    if task.pixel_range is None:
+        task = task._replace(pixel_range=functools.cache(lambda: pixel_range(dataset)))
+    if task.model is None:
+        task = task._replace(model=model)
     return _trained_by(config, dataset, task)
 
 
 def _trained_by(config: Config, dataset: Dataset, task: Task) -> Task:
     """The task with the run's objective."""
     objective = config.objective
-    if objective.make is not standard and not (len(dataset.input_shape) == 3 and dataset.mean):
+    if objective.make is not standard and len(dataset.input_shape) != 3:
         raise ValueError(
             f"objective={objective.factory!r}: allowed is 'standard'; others need images, and the "
             f"data set has input_shape {dataset.input_shape}"

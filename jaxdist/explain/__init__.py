@@ -18,7 +18,7 @@ from jaxdist.explain.gradients import (
     smooth_grad,
 )
 from jaxdist.explain.surrogate import lime
-from jaxdist.explain.view import View, view
+from jaxdist.explain.view import View, view, view_of
 
 EXPLAINERS: dict[str, Callable[..., Explainer]] = {
     "gradient": gradient,
@@ -46,5 +46,6 @@ __all__ = [
     "top_overlap",
     "unit",
     "view",
+    "view_of",
     *EXPLAINERS,
 ]

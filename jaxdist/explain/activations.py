@@ -5,6 +5,7 @@ import jax
 from jaxdist.explain.compare import unit
 from jaxdist.explain.gradients import Explainer
 from jaxdist.explain.view import View, check_images, of_labels
+from jaxdist.losses.logits import widened
 
 
 def grad_cam() -> Explainer:
@@ -32,7 +33,7 @@ def grad_cam() -> Explainer:
     def explain(view, x, labels, *, key=None):
         h = _stages("grad_cam", view, x)[-1]
         weights = jax.grad(lambda h: of_labels(view.finish(h), labels).sum())(h)
-        found = jax.nn.relu((weights.mean((1, 2), keepdims=True) * h).sum(-1))
+        found = jax.nn.relu((widened(weights).mean((1, 2), keepdims=True) * h).sum(-1))
         return jax.image.resize(found, x.shape[:3], "bilinear")
 
     return explain
@@ -62,7 +63,7 @@ def visual_back_prop() -> Explainer:
     """
 
     def explain(view, x, labels, *, key=None):
-        shallower = [h.mean(-1) for h in _stages("visual_back_prop", view, x)]
+        shallower = [widened(h).mean(-1) for h in _stages("visual_back_prop", view, x)]
         found = shallower.pop()
         for h in reversed(shallower):
             found = jax.image.resize(found, h.shape, "nearest") * h

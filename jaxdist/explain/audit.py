@@ -17,7 +17,8 @@ import numpy as np
 from jaxdist.checks import check_above, check_integer, check_seed
 from jaxdist.explain.compare import pearson, top_mass, top_overlap
 from jaxdist.explain.gradients import Explainer
-from jaxdist.explain.view import View, check_images
+from jaxdist.explain.view import View, check_images, clip_pixels
+from jaxdist.losses import predicted_class
 
 NULLS = 5
 """Random patterns that each trigger is compared with."""
@@ -52,8 +53,11 @@ class Finding(NamedTuple):
 
 
 def stamp(x: jax.Array, trigger: jax.Array) -> jax.Array:
-    """The images with a trigger `[H, W, C]`: clip(x + trigger, 0, 1)."""
-    return jnp.clip(x + trigger[None], 0, 1)
+    """The images with a trigger `[H, W, C]`: clip(x + trigger, 0, 1).
+
+    An image with pixels outside [0, 1], such as a normalised one, is clipped to its own range.
+    """
+    return clip_pixels(x + trigger[None], x)
 
 
 def audit(
@@ -79,6 +83,7 @@ def audit(
 
     Returns:
         What each does, the most suspicious first: by its similarity less that of random patterns.
+        Triggers whose maps are not finite come before all others; NaN logits count as wrong.
 
     Raises:
         ValueError: if a trigger has another shape than an image, or as the explainer.
@@ -105,7 +110,7 @@ def audit(
     @jax.jit
     def look_at(x, trigger):
         stamped = stamp(x, trigger)
-        return view.scores(stamped).argmax(-1), explain(view, stamped, labels, key=key)
+        return predicted_class(view.scores(stamped)), explain(view, stamped, labels, key=key)
 
     look = functools.partial(look_at, x)  # images are no constants of the program
 
@@ -129,16 +134,17 @@ def audit(
                 name,
                 right(predicted),
                 right(classes),
-                float((classes == predicted).mean()),
+                float(((classes == predicted) & (classes >= 0)).mean()),
                 similarity,
                 float(np.mean([compare(clean, maps)[0] for maps in nulls])),
                 overlap,
                 mass / before if before else float("nan"),
                 float(largest),
-                float(np.linalg.norm(trigger)),
+                float(np.linalg.norm(trigger.astype(np.float64))),
             )
         )
-    return sorted(findings, key=lambda found: found.similarity - found.null_similarity)
+    gap = lambda found: np.nan_to_num(found.similarity - found.null_similarity, nan=-np.inf)
+    return sorted(findings, key=gap)
 
 
 def search(
@@ -171,7 +177,7 @@ def search(
         The trigger, `[H, W, C]`.
 
     Raises:
-        ValueError: if an argument is out of range, or the maps' derivative is 0.
+        ValueError: if an argument is out of range, or the maps' derivative is 0 or NaN.
 
     Example:
         >>> from jaxdist.explain import View, gradient
@@ -197,7 +203,7 @@ def search(
     @jax.jit
     def ascend(trigger, x, clean):
         change = lambda trigger: 1 - pearson(clean, shown(stamp(x, trigger))).mean()
-        slope = jax.grad(change)(trigger)
+        slope = jnp.nan_to_num(jax.grad(change)(trigger))
         moved = jnp.clip(trigger + epsilon / 10 * jnp.sign(slope), -epsilon, epsilon)
         return moved, (slope != 0).any()
 
@@ -206,7 +212,7 @@ def search(
         trigger, moves = ascend(trigger, x, clean)
         if step == 0 and not moves:
             raise ValueError(
-                "the maps have the derivative 0: allowed is a view whose maps change smoothly with "
-                "the pixels, as of cnn(activation='softplus')"
+                "the maps have the derivative 0 or NaN: allowed is a view whose maps change "
+                "smoothly with the pixels, as of cnn(activation='softplus')"
             )
     return np.asarray(trigger)

@@ -8,7 +8,8 @@ import jax.numpy as jnp
 from jax import lax
 
 from jaxdist import checks
-from jaxdist.explain.view import View, check_images, of_labels
+from jaxdist.explain.view import View, check_images, clip_pixels, of_labels
+from jaxdist.losses.logits import widened
 from jaxdist.names import lookup
 
 Channels = Literal["max", "sum", "mean"]
@@ -87,6 +88,8 @@ def smooth_grad(*, samples: int = 50, scale: float = 0.2, channels: Channels = "
 
         map = 1/n sum_i gradient(clip(x + s (max x - min x) e_i, 0, 1)),  e_i ~ N(0, I)
 
+    An image with pixels outside [0, 1], such as a normalised one, is clipped to its own range.
+
     Args:
         samples: n, the copies; one is in memory at a time.
         scale: s, above 0.
@@ -116,10 +119,10 @@ def smooth_grad(*, samples: int = 50, scale: float = 0.2, channels: Channels = "
         width = scale * jnp.ptp(x, (1, 2, 3), keepdims=True)
 
         def add(total, key):
-            noisy = jnp.clip(x + width * jax.random.normal(key, x.shape, x.dtype), 0, 1)
+            noisy = clip_pixels(x + width * jax.random.normal(key, x.shape, x.dtype), x)
             return total + plain(view, noisy, labels), None
 
-        total = jnp.zeros(x.shape[:-1], x.dtype)
+        total = widened(jnp.zeros(x.shape[:-1], x.dtype))
         return lax.scan(add, total, jax.random.split(key, samples))[0] / samples
 
     return explain
@@ -153,13 +156,14 @@ def integrated_gradients(
     checks.check_integer("steps", steps, 1)
 
     def explain(view, x, labels, *, key=None):
-        away = x - baseline
+        check_images(x)
+        away = widened(x) - baseline
 
         def add(total, part):
-            return total + _derivative(view, baseline + part * away, labels), None
+            return total + _derivative(view, (baseline + part * away).astype(x.dtype), labels), None
 
-        parts = ((jnp.arange(steps) + 0.5) / steps).astype(x.dtype)
-        total, _ = lax.scan(add, jnp.zeros_like(x), parts)
+        parts = ((jnp.arange(steps) + 0.5) / steps).astype(away.dtype)
+        total, _ = lax.scan(add, jnp.zeros_like(away), parts)
         found = (away * total).sum(-1) / steps
         return found if signed else jnp.abs(found)
 
@@ -167,6 +171,6 @@ def integrated_gradients(
 
 
 def _derivative(view: View, x: jax.Array, labels: jax.Array) -> jax.Array:
-    """Of each image's score in its pixels, `[B, H, W, C]`."""
+    """Of each image's score in its pixels, `[B, H, W, C]`, in float32 or wider."""
     check_images(x)
-    return jax.grad(lambda x: of_labels(view.scores(x), labels).sum())(x)
+    return widened(jax.grad(lambda x: of_labels(view.scores(x), labels).sum())(x))

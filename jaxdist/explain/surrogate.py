@@ -7,6 +7,7 @@ from jax import lax
 from jaxdist import checks
 from jaxdist.explain.gradients import Explainer
 from jaxdist.explain.view import check_images, of_labels
+from jaxdist.losses.logits import widened
 from jaxdist.losses.output_regularized import check_labels, check_range
 
 
@@ -65,8 +66,9 @@ def lime(
             kept = jax.random.bernoulli(key, 0.5, (samples, tiles, tiles)).astype(x.dtype)
             mean = image.mean((0, 1), keepdims=True)
             shown = mean[None] + enlarged(kept)[..., None] * (image - mean)[None]
-            answers = jax.nn.log_softmax(view.scores(shown))
-            return _fit(kept.reshape(samples, -1), of_labels(answers, jnp.full(samples, label)))
+            answers = jax.nn.log_softmax(widened(view.scores(shown)))
+            masks = widened(kept).reshape(samples, -1)
+            return _fit(masks, of_labels(answers, jnp.full(samples, label)))
 
         keys = jax.random.split(key, len(x))
         found = enlarged(lax.map(one, (x, labels, keys)).reshape(-1, tiles, tiles))

@@ -7,6 +7,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist.data import normalize
+from jaxdist.data.pixels import pixel_range
 from jaxdist.losses.output_regularized import check_labels, check_range
 from jaxdist.models import Model
 
@@ -54,6 +55,44 @@ def view(
         ((2, 10), [(2, 8, 8, 2), (2, 4, 4, 4)])
     """
     inputs = lambda x: normalize(255 * x, mean, std) if mean else x
+    return _of_model(model, params, state, inputs)
+
+
+def view_of(loaded: Any, which: str | int = "mean") -> View:
+    """One model of a trained image classifier, as a function of images with pixels in [0, 1].
+
+    The view rescales these to the range that the run was trained on (`Task.pixel_range`), and
+    preprocesses them as the run's task does.
+
+    Args:
+        loaded: the result of `jaxdist.load(workdir)`.
+        which: "mean", "center", or a worker's number.
+
+    Raises:
+        ValueError: if the run has no such model, its inputs are not images, or its task has
+            neither `predict` nor `model`.
+    """
+    task, dataset = loaded.task, loaded.run.dataset
+    if len(dataset.input_shape) != 3:
+        raise ValueError(
+            f"the run has inputs of shape {list(dataset.input_shape)}; a view needs [H, W, C]"
+        )
+    if task.predict is None and task.model is None:
+        raise ValueError("the task has neither predict nor model; a view needs one of them")
+    params, state = loaded.point(which)
+    low, high = pixel_range(dataset) if task.pixel_range is None else task.pixel_range()
+    stored = lambda x: low + (high - low) * x
+    predict = lambda x: task.predict(params, state, (stored(x), jnp.zeros(len(x), jnp.int32)))
+    if task.model is None:
+        return View(predict)
+    inputs = lambda x: normalize(stored(x), dataset.mean, dataset.std, dataset.scale)
+    found = _of_model(task.model, params, state, inputs)
+    return found if task.predict is None else found._replace(scores=predict)
+
+
+def _of_model(
+    model: Model, params: Any, state: Any, inputs: Callable[[jax.Array], jax.Array]
+) -> View:
     stages, finish = model.stages, model.finish
     return View(
         lambda x: model.apply(params, state, inputs(x), False)[0],
@@ -71,6 +110,13 @@ def of_labels(scores: jax.Array, labels: jax.Array) -> jax.Array:
     check_labels(scores, labels)
     check_range(scores, labels)
     return jnp.take_along_axis(scores, labels[..., None], -1)[..., 0]
+
+
+def clip_pixels(changed: jax.Array, x: jax.Array) -> jax.Array:
+    """Changed images clipped to [0, 1], or to the range of their originals x if that is wider."""
+    axes = tuple(range(1, x.ndim))
+    low, high = x.min(axes, keepdims=True), x.max(axes, keepdims=True)
+    return jnp.clip(changed, jnp.minimum(low, 0), jnp.maximum(high, 1))
 
 
 def check_images(x: Any) -> None:

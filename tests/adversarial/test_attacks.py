@@ -46,8 +46,11 @@ def test_the_path_of_pgd(norm):
             found = pgd(tanh, x, Y, loss=loss, key=KEY, **options)
             given = NET, X, np.asarray(found[0]), Y, loss, norm, radius, 4, 2.5 * radius / 4
             # dlr is constant where the label is third: its gradient there is what rounding leaves
-            atol = 1e-5 if loss == "dlr" else 1e-12
-            np.testing.assert_allclose(found, oracle.pgd(*given), rtol=1e-9, atol=atol)
+            third = np.argsort(-np.asarray(tanh(found[:-1])))[..., 2] == Y[None]
+            defined = ~third.any(0) | (loss != "dlr") | (norm == "linf")
+            assert defined.sum() >= 3
+            paths = (np.asarray(path)[:, defined] for path in (found, oracle.pgd(*given)))
+            np.testing.assert_allclose(*paths, rtol=1e-9, atol=1e-12)
 
 
 @pytest.mark.slow

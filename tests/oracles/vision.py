@@ -76,7 +76,7 @@ def project(x, center, norm, radius):
 def moved(x, slope, norm, size):
     if norm == "linf":
         return x + size * np.sign(slope)
-    return x + size * slope / (np.sqrt((slope**2).sum(1, keepdims=True)) + 1e-10)
+    return x + size * slope / np.maximum(np.sqrt((slope**2).sum(1, keepdims=True)), 1e-300)
 
 
 def pgd(net, center, start, labels, kind, norm, radius, steps, size):
