@@ -34,7 +34,7 @@ def magnitude_masks(
         A tree of the same shapes and types.
 
     Raises:
-        ValueError: if the fraction is out of range.
+        ValueError: if the fraction is out of range, or a parameter to be pruned is NaN.
 
     Example:
         >>> params = {"a": jnp.array([[3.0, 1.0, 2.0]]), "b": jnp.array([[5.0, 0.5]])}
@@ -47,6 +47,9 @@ def magnitude_masks(
     leaves, treedef = jax.tree_util.tree_flatten_with_path(params)
     masks = [np.ones(np.shape(leaf), leaf.dtype) for _, leaf in leaves]
     chosen = [i for i, (path, leaf) in enumerate(leaves) if include(path_name(path), leaf)]
+    for path, leaf in (leaves[i] for i in chosen):
+        if jnp.isnan(leaf).any():
+            raise ValueError(f"params has NaN in {path_name(path)!r}, which has no magnitude")
     for group in [[i] for i in chosen] if per_leaf else [chosen] if chosen else []:
         sizes = np.concatenate([np.abs(np.asarray(leaves[i][1])).ravel() for i in group])
         flat = np.ones(len(sizes))

@@ -66,3 +66,8 @@ def test_wrong_arguments():
         tx.update(jnp.ones(2), tx.init(jnp.ones(2)))
     with pytest.raises(ValueError, match="allowed is that of the masks"):
         tx.update(jnp.ones(3), tx.init(jnp.ones(3)), jnp.ones(3))
+
+
+def test_nan_has_no_magnitude():
+    with pytest.raises(ValueError, match="NaN in 'a'"):
+        magnitude_masks({"a": jnp.array([[1.0, jnp.nan]])}, 0.5)

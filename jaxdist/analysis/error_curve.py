@@ -153,6 +153,11 @@ def log_distances(
             f"log_density gives {list(log_p.shape)}: allowed is [{len(samples)}], one for each "
             f"sample"
         )
+    if not (log_p < np.inf).all():
+        raise ValueError(
+            f"log_density gives {log_p[~(log_p < np.inf)][0]} for dim={dim}; expected finite "
+            "numbers, or -inf where the density is 0"
+        )
     return np.log(unit) - (np.log(n)[:, None] + log_p) / dim
 
 

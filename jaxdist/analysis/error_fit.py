@@ -183,7 +183,10 @@ def _best_delta(
 
     if deltas is not None:
         return min((residual(delta), delta) for delta in deltas.tolist())
-    most = special.logsumexp(distances.max(0)) - math.log(distances.shape[1])
+    reached = distances[:, np.isfinite(distances).all(0)]  # the others are wrong at every delta
+    if not reached.size:
+        return residual(1.0), 1.0
+    most = special.logsumexp(reached.max(0)) - math.log(distances.shape[1])
     grid = np.linspace(distances.min(), most + math.log(10 / errors.min()), _GRID)
     at = int(np.argmin([residual(math.exp(x)) for x in grid]))
     ends = grid[max(at - 1, 0)], grid[min(at + 1, _GRID - 1)]

@@ -1,5 +1,6 @@
 """How well a measure orders models by their generalisation: Kendall's tau, also granulated."""
 
+import warnings
 from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 
@@ -21,6 +22,7 @@ def kendall(measure: ArrayLike, gap: ArrayLike) -> float:
 
     Returns:
         tau in [-1, 1]; NaN where fewer than two models are left or either number is constant.
+        A `RuntimeWarning` says if it rests on fewer than half of the models.
 
     Raises:
         ValueError: if the two are not of one length.
@@ -32,6 +34,10 @@ def kendall(measure: ArrayLike, gap: ArrayLike) -> float:
     Reference: `scipy.stats.kendalltau`.
     """
     measure, gap = _numbers(measure, gap)
+    return _checked(_tau(measure, gap), measure, gap)
+
+
+def _tau(measure: np.ndarray, gap: np.ndarray) -> float:
     finite = np.isfinite(measure) & np.isfinite(gap)
     measure, gap = measure[finite], gap[finite]
     if len(measure) < 2 or np.ptp(measure) == 0 or np.ptp(gap) == 0:
@@ -94,8 +100,21 @@ def granulated_kendall(
         groups = defaultdict(list)
         for row, model in enumerate(models):
             groups[model[:i] + model[i + 1 :]].append(row)
-        psi[name] = _mean([kendall(measure[rows], gap[rows]) for rows in groups.values()])
-    return psi, _mean(list(psi.values()))
+        psi[name] = _mean([_tau(measure[rows], gap[rows]) for rows in groups.values()])
+    return psi, _checked(_mean(list(psi.values())), measure, gap)
+
+
+def _checked(tau: float, measure: np.ndarray, gap: np.ndarray) -> float:
+    """The same tau, with a warning if most models were left out of it."""
+    kept = int((np.isfinite(measure) & np.isfinite(gap)).sum())
+    if not np.isnan(tau) and 2 * kept < len(measure):
+        warnings.warn(
+            f"Kendall's tau of {tau:.2f} rests on {kept} of {len(measure)} models; the measure or "
+            "the gap of the others is NaN or infinite",
+            RuntimeWarning,
+            stacklevel=3,
+        )
+    return tau
 
 
 def _numbers(measure: ArrayLike, gap: ArrayLike) -> tuple[np.ndarray, np.ndarray]:

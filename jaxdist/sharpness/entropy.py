@@ -56,7 +56,7 @@ def shannon_entropy(
     Reference: Bisla, Wang, Choromanska, Low-pass filtering SGD, AISTATS 2022, released code (READ).
     """
     need_problem(loss, "shannon_entropy")
-    return compute(_shannon_entropy, loss, params, None, data, balanced)
+    return compute(_shannon_entropy, loss, params, None, data, balanced, of_loss=False)
 
 
 def local_entropy(

@@ -224,7 +224,7 @@ def _trace(at: Whole, key, *, num_steps, curvature, **options):
 def _frobenius_norm(at: Whole, key, **options):
     square, error = mean_and_error(_probe(at, key, estimators.squared_norm, **options))
     norm = jnp.sqrt(square)
-    return Measured(norm, jnp.where(square > 0, error / (2 * norm), 0))
+    return Measured(norm, jnp.where(square == 0, 0, error / (2 * norm)))
 
 
 def _effective_dimension(at: Whole, key, *, shift, num_steps, **options):

@@ -124,7 +124,6 @@ def _sigma(at: Whole, key, *, epsilon, max_sigma, tolerance, num_samples, parall
 
     sigma = first_crossing(lambda sigma: rises(sigma).mean(), epsilon, max_sigma, tolerance)
     values, slopes = jax.jvp(rises, (sigma,), (jnp.ones_like(sigma),))
-    sigma = jnp.where(jnp.isnan(start), jnp.nan, sigma)
     return Measured(sigma, mean_and_error(values)[1] / slopes.mean())
 
 

@@ -79,7 +79,7 @@ def epsilon_sharpness(
         1 / t   with   L(params + t g / ||g||) - L(params) = epsilon,   g = grad L
 
     The least such t is bracketed by doubling from 1e-3, then halved; 0 where no t up to a million
-    raises the loss so much, NaN where the gradient is zero.
+    raises the loss so much, NaN where the gradient's norm is zero or not finite.
 
     Args:
         loss: a `Problem`, or a function of (params, batch).
@@ -116,4 +116,4 @@ def _epsilon_sharpness(at: Whole, key, *, epsilon, tolerance):
     unit = jax.tree.map(lambda g: g / norm, grad)
     rise = lambda distance: at(moved(at.params, distance, unit)) - start
     distance = first_crossing(rise, epsilon, _FARTHEST, tolerance)
-    return Measured(jnp.where(norm > 0, 1 / distance, jnp.nan))
+    return Measured(jnp.where((norm > 0) & (norm < jnp.inf), 1 / distance, jnp.nan))

@@ -102,12 +102,17 @@ def compute(
     key: jax.Array | None,
     data: Data,
     balanced: Balanced = False,
+    *,
+    of_loss: bool = True,
     **options: Any,
 ) -> Any:
     """Checks what all measures are given, and runs `measure(whole, key, **options)` compiled.
 
     Integers, strings, booleans and functions among the options are part of the compiled program;
     numbers and arrays are its arguments, as are `params`, `key`, `data` and `Problem.extra`.
+
+    Where the loss is NaN or infinite, a `Measured` is NaN. The derivatives of such a loss can be 0,
+    as those of a hinge on NaN scores are, which would pass for a flat minimum.
 
     Args:
         measure: what to compute of a `Whole`.
@@ -117,6 +122,7 @@ def compute(
         data: a stack of batches `[N, B, ...]`, or a list of these.
         balanced: True measures in balanced coordinates (`balance`); a function is used in place
             of `balance_scales`.
+        of_loss: whether the measure depends on the loss, and not on the outputs alone.
         **options: further arguments of `measure`. A tree named `initial` has parameters, which are
             balanced like `params`.
 
@@ -129,7 +135,11 @@ def compute(
     loss = loss if isinstance(loss, Problem) else _Plain(loss)
     static = {k: v for k, v in options.items() if isinstance(v, int | str) or callable(v)}
     dynamic = {k: v for k, v in options.items() if k not in static}
-    return _compiled(measure, tuple(static.items()), balanced, loss, params, key, data, dynamic)
+    found = _compiled(measure, tuple(static.items()), balanced, loss, params, key, data, dynamic)
+    if not of_loss or not isinstance(found, Measured):
+        return found
+    finite = _has_finite_loss(loss, params, data)
+    return jax.tree.map(lambda value: jnp.where(finite, value, jnp.nan), found)
 
 
 def check_finite(name: str, params: Params) -> None:
@@ -164,6 +174,13 @@ def _compiled(measure, static, balanced, loss, params, key, data, dynamic) -> Me
         if dynamic.get("initial") is not None:
             dynamic |= {"initial": jax.tree.map(jnp.divide, dynamic["initial"], scales)}
     return measure(Whole(loss, params, data), key, **dict(static), **dynamic)
+
+
+@jax.jit
+def _has_finite_loss(loss: Callable, params: Params, data: Data) -> jax.Array:
+    """A program of its own, which all measures of one problem share."""
+    params = wide(params)
+    return jnp.isfinite(Whole(loss, params, data)(params))
 
 
 @functools.partial(jax.tree_util.register_dataclass, data_fields=[], meta_fields=["fn"])

@@ -8,6 +8,7 @@ from jaxdist.uncertainty.calibration import (
     fit_temperature,
     nll,
     reliability,
+    sum_bins,
 )
 from jaxdist.uncertainty.ensembles import Uncertainty, decompose, entropy, mc_dropout
 
@@ -23,4 +24,5 @@ __all__ = [
     "mc_dropout",
     "nll",
     "reliability",
+    "sum_bins",
 ]

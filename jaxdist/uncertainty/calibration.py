@@ -1,5 +1,6 @@
 """Whether a model is right as often as it says."""
 
+from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 
 import jax
@@ -8,6 +9,7 @@ import numpy as np
 from jax import lax
 
 from jaxdist.checks import check_choice, check_integer, check_unused
+from jaxdist.losses.logits import is_correct, widened
 from jaxdist.losses.output_regularized import check_labels, check_range
 from jaxdist.uncertainty.ensembles import check_probs
 
@@ -36,15 +38,16 @@ def reliability(
 ) -> Bins:
     """Counts, by how sure a model was, how often it was right.
 
-    The confidence is the largest probability. Bins are (low, high], and 0 is in the first.
+    The confidence is the largest probability. Bins are (low, high], and 0 is in the first. The
+    sums are in float32 or wider, whatever the type of `probs`; `sum_bins` adds those of batches.
 
     Args:
-        probs: `[N, K]`.
-        labels: `[N]`.
+        probs: `[..., K]`.
+        labels: `[...]`.
         bins: equally wide ones.
         edges: where bins end, `[bins - 1]` in increasing order, in place of them; see
             `equal_mass_edges`.
-        mask: which examples count, `[N]`; None for all.
+        mask: which examples count, `[...]`; None for all.
 
     Raises:
         ValueError: if probabilities do not sum to 1, a label is no class, `bins` is below 1, or
@@ -60,16 +63,41 @@ def reliability(
     check_probs(probs)
     check_labels(probs, labels)
     check_range(probs, labels)
+    probs = widened(probs)
     if edges is None:
         edges = jnp.asarray(np.arange(1, bins) / bins, probs.dtype)
     else:
         check_unused(reliability, "edges", bins=bins)
     confidence = probs.max(-1)
     weight = jnp.ones_like(confidence) if mask is None else mask.astype(probs.dtype)
-    inside = jax.nn.one_hot(jnp.searchsorted(edges, confidence), len(edges) + 1, dtype=probs.dtype)
-    right = (probs.argmax(-1) == labels).astype(probs.dtype)
-    total = lambda each: jnp.matmul(weight * each, inside, precision="highest")
+    inside = jax.nn.one_hot(jnp.searchsorted(edges, confidence), len(edges) + 1, dtype=bool)
+    counted = inside & (weight != 0)[..., None]
+    right = is_correct(probs, labels).astype(probs.dtype)
+    axes = tuple(range(confidence.ndim))
+    total = lambda each: jnp.where(counted, (weight * each)[..., None], 0).sum(axes)
     return Bins(*map(total, (jnp.ones_like(right), right, confidence)))
+
+
+def sum_bins(parts: Iterable[Bins]) -> Bins:
+    """Adds the bins of many batches on the host, in NumPy float64.
+
+    A running sum in float32 loses examples once a bin holds more than 2**24 of them.
+
+    Args:
+        parts: results of `reliability` with the same bins; a generator will do.
+
+    Raises:
+        ValueError: if there is no part.
+
+    Example:
+        >>> many, one = (Bins(*jnp.full((3, 1), n)) for n in (2.0**24, 1.0))
+        >>> sum_bins([many, one]).examples.tolist()
+        [16777217.0]
+    """
+    total: Any = sum(np.asarray(part, np.float64) for part in parts)
+    if not np.ndim(total):
+        raise ValueError("parts is empty; expected the bins of at least one batch")
+    return Bins(*total)
 
 
 def calibration_error(bins: Bins, *, norm: Literal["l1", "max"] = "l1") -> jax.Array:
@@ -81,6 +109,9 @@ def calibration_error(bins: Bins, *, norm: Literal["l1", "max"] = "l1") -> jax.A
         bins: of `reliability`, or the sum of several.
         norm: "l1" for ECE, "max" for MCE.
 
+    Returns:
+        The error; NaN if the bins are empty or a confidence was NaN.
+
     Raises:
         ValueError: if the norm is unknown.
 
@@ -91,10 +122,12 @@ def calibration_error(bins: Bins, *, norm: Literal["l1", "max"] = "l1") -> jax.A
     Reference: Guo et al. 2017 (arXiv 1706.04599), from memory.
     """
     check_choice("norm", norm, ("l1", "max"))
-    apart = jnp.abs(bins.right - bins.confidence)
+    examples, right, confidence = map(widened, bins)
+    apart = jnp.abs(right - confidence)
     if norm == "l1":
-        return apart.sum() / jnp.maximum(bins.examples.sum(), 1)
-    return (apart / jnp.maximum(bins.examples, 1)).max()
+        return apart.sum() / examples.sum()
+    largest = (apart / jnp.where(examples > 0, examples, 1)).max()
+    return jnp.where(examples.sum() > 0, largest, jnp.nan)
 
 
 def equal_mass_edges(confidence: jax.Array, bins: int) -> jax.Array:
@@ -109,6 +142,8 @@ def equal_mass_edges(confidence: jax.Array, bins: int) -> jax.Array:
         [0.6000000238418579]
     """
     check_integer("bins", bins, 1)
+    if not len(confidence):
+        raise ValueError("confidence is empty; expected at least one example")
     last = np.ceil(np.arange(1, bins) * len(confidence) / bins).astype(int) - 1
     return jnp.sort(confidence)[np.maximum(last, 0)]
 
@@ -129,6 +164,7 @@ def brier(probs: jax.Array, labels: jax.Array) -> jax.Array:
     check_probs(probs)
     check_labels(probs, labels)
     check_range(probs, labels)
+    probs = widened(probs)
     truth = jax.nn.one_hot(labels, probs.shape[-1], dtype=probs.dtype)
     return jnp.square(probs - truth).sum(-1).mean()
 
@@ -147,7 +183,7 @@ def nll(probs: jax.Array, labels: jax.Array) -> jax.Array:
     check_probs(probs)
     check_labels(probs, labels)
     check_range(probs, labels)
-    of_label = jnp.take_along_axis(probs, jnp.asarray(labels)[..., None], -1)
+    of_label = jnp.take_along_axis(widened(probs), jnp.asarray(labels)[..., None], -1)
     return -jnp.log(jnp.maximum(of_label, 1e-12)).mean()
 
 
@@ -157,8 +193,12 @@ def fit_temperature(logits: Any, labels: Any) -> jax.Array:
     The NLL is convex in 1 / T; its derivative is bisected, for T in [0.01, 100].
 
     Args:
-        logits: z, `[N, K]`, of examples that the model was not trained on.
+        logits: z, `[N, K]`, of examples that the model was not trained on; minus infinity masks a
+            class.
         labels: `[N]`.
+
+    Returns:
+        T; NaN if there is no example, or the NLL is not finite.
 
     Raises:
         ValueError: if the shapes do not fit or a label is no class.
@@ -170,17 +210,19 @@ def fit_temperature(logits: Any, labels: Any) -> jax.Array:
 
     Reference: Guo et al. 2017 (arXiv 1706.04599), from memory.
     """
-    z = jnp.asarray(logits)
+    z = widened(logits)
     check_labels(z, labels)
     check_range(z, labels)
-    right = jnp.take_along_axis(z, jnp.asarray(labels)[:, None], -1)[:, 0]
+    right = jnp.take_along_axis(z, jnp.asarray(labels)[..., None], -1)[..., 0]
+    unmasked = jnp.where(z == -jnp.inf, 0, z)
 
     def halve(_, ends):
         low, high = ends
         middle = (low + high) / 2
-        slope = ((jax.nn.softmax(jnp.exp(middle) * z) * z).sum(-1) - right).mean()
+        slope = ((jax.nn.softmax(jnp.exp(middle) * z) * unmasked).sum(-1) - right).mean()
         return jnp.where(slope < 0, middle, low), jnp.where(slope < 0, high, middle)
 
     ends = tuple(jnp.asarray(np.log(end), z.dtype) for end in (0.01, 100.0))
     low, high = lax.fori_loop(0, 60, halve, ends)
-    return jnp.exp(-(low + high) / 2)
+    defined = jnp.isfinite((jax.nn.logsumexp(z, -1) - right).mean())
+    return jnp.where(defined, jnp.exp(-(low + high) / 2), jnp.nan)

@@ -7,6 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from jaxdist.checks import check_integer
+from jaxdist.losses.logits import widened
 from jaxdist.models import Model
 
 
@@ -33,13 +34,14 @@ def entropy(probs: jax.Array) -> jax.Array:
         probs: p, `[..., K]`.
 
     Returns:
-        `[...]`.
+        `[...]`, in float32 or wider; NaN where a probability is NaN or negative, as logits may be.
 
     Example:
         >>> [round(float(h), 4) for h in entropy(jnp.array([[0.5, 0.3, 0.2], [1.0, 0.0, 0.0]]))]
         [1.0297, 0.0]
     """
-    return (probs * -jnp.log(jnp.where(probs > 0, probs, 1))).sum(-1)
+    probs = widened(probs)
+    return (probs * -jnp.log(jnp.where(probs == 0, 1, probs))).sum(-1)
 
 
 def decompose(probs: jax.Array, *, normalize: bool = True) -> Uncertainty:
@@ -62,6 +64,7 @@ def decompose(probs: jax.Array, *, normalize: bool = True) -> Uncertainty:
     Reference: as read in the code of EMENet (arXiv 2108.04228).
     """
     check_probs(probs)
+    probs = widened(probs)
     scale = np.log(probs.shape[-1]) if normalize else 1.0
     total, own = entropy(probs.mean(0)) / scale, entropy(probs).mean(0) / scale
     return Uncertainty(total, own, jnp.maximum(total - own, 0))
@@ -107,7 +110,7 @@ def mc_dropout(
         raise ValueError(
             "all answers are the same: allowed are models with dropout, as mlp(dropout=0.5)"
         )
-    return jax.nn.softmax(logits)
+    return jax.nn.softmax(widened(logits))
 
 
 def check_probs(probs: Any) -> None:
@@ -115,9 +118,11 @@ def check_probs(probs: Any) -> None:
     if isinstance(probs, jax.core.Tracer):
         return
     values = np.atleast_1d(probs)
+    rounding = jnp.finfo(values.dtype).eps if jnp.issubdtype(values.dtype, jnp.floating) else 0
+    values = values.astype(np.promote_types(values.dtype, np.float32), copy=False)
     sums = values.sum(-1)
     if (values < 0).any():
         raise ValueError(f"probs hold {values.min():.4g}: allowed are numbers from 0 that sum to 1")
-    if not (np.abs(sums - 1) <= 1e-3).all():
+    if not (np.abs(sums - 1) <= max(1e-3, 2 * float(rounding))).all():
         farthest = sums.flat[np.abs(sums - 1).argmax()]
         raise ValueError(f"probs sum to {farthest:.4g}: allowed are numbers from 0 that sum to 1")

@@ -247,3 +247,14 @@ def test_bad_fits(options, message):
     right = {"densities": [density], "n": [10, 20], "errors": [0.2, 0.1]}
     with pytest.raises(ValueError, match=re.escape(message)):
         fit_dim_delta(**(right | options))
+
+
+def test_a_density_that_is_not_finite_is_never_the_best_fit():
+    def fit(*log_p):
+        density = Density(1, lambda x: np.array(log_p), np.zeros((len(log_p), 1)))
+        return fit_dim_delta([density], [10, 20], [0.75, 0.625])
+
+    for value in (np.nan, np.inf):
+        with pytest.raises(ValueError, match=f"log_density gives {value}"):
+            fit(0.0, value)
+    assert fit(0.0, -np.inf).delta == pytest.approx(0.1, rel=1e-4)  # 1/2 + 1/(4 N delta)

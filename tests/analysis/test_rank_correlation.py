@@ -48,7 +48,7 @@ def granulated(settings, a, b):
         ([1, 2, 3], [3, 2, 1], -1.0),
         ([1, 2, 3, 4], [1, 3, 2, 4], 4 / 6),
         ([1, 1, 2], [1, 2, 3], 2 / math.sqrt(2 * 3)),
-        ([1, NAN, INF, 3, 2], [1, 5, 0, 3, -INF], 1.0),
+        ([1, NAN, INF, 3, 2, 4], [1, 5, 0, 3, -INF, 4], 1.0),
         ([1, 2], [4, 4], NAN),
         ([1, NAN], [4, 5], NAN),
         ([], [], NAN),
@@ -127,3 +127,11 @@ def test_what_only_one_hyper_parameter_decides_has_a_high_tau_and_a_low_psi():
 def test_wrong_arguments_are_refused(settings, measure, said):
     with pytest.raises(ValueError, match=re.escape(said)):
         granulated_kendall(settings, measure, [1, 2])
+
+
+def test_a_tau_of_few_finite_models_warns():
+    measure = [1.0, 2.0, np.nan, np.inf, np.nan]
+    with pytest.warns(RuntimeWarning, match="rests on 2 of 5 models"):
+        assert kendall(measure, range(5)) == 1
+    with pytest.warns(RuntimeWarning, match="rests on 2 of 5 models"):
+        granulated_kendall({"width": range(5)}, measure, range(5))
