@@ -9,18 +9,19 @@ from pathlib import Path
 from typing import Any
 
 
-def write_atomically(path: Path, content: str | bytes) -> None:
+def write_atomically(path: str | os.PathLike[str], content: str | bytes) -> None:
     """Writes a file so that it is the old one or the new one at any time.
 
     Only a regular file is ever replaced. A link to one stays, and what it leads to is replaced.
 
     Args:
-        path: where.
+        path: the file; its folder is created if it is missing.
         content: the whole of it; text is written in UTF-8.
 
     Raises:
         OSError: if it cannot be written, with its name, or is a folder, a device, a pipe or a
             socket; what was there stays.
+        ValueError: if the path is empty, or an address such as `gs://bucket/file`.
 
     Example:
         >>> import pathlib, tempfile
@@ -30,8 +31,12 @@ def write_atomically(path: Path, content: str | bytes) -> None:
         ...     path.read_text()
         'new'
     """
+    from jaxdist.checks import local_path  # imports JAX, which a command's --help need not wait for
+
+    path = local_path("path", os.fspath(path))
     try:
         target = replaceable(path)
+        target.parent.mkdir(parents=True, exist_ok=True)
         temporary = target.with_name(f".{target.name}.tmp")
         try:
             temporary.unlink(missing_ok=True)  # of a writer that was killed
@@ -70,7 +75,7 @@ def write_figure(path: str | os.PathLike[str], figure: Any) -> None:
     """Draws a figure of matplotlib into a file, in the format that the path's ending names.
 
     Args:
-        path: where.
+        path: the file; its folder is created if it is missing.
         figure: the figure.
 
     Raises:

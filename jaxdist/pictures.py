@@ -6,6 +6,7 @@ fewer colours; curves differ in their line style as well.
 
 import contextlib
 import io
+import os
 import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -54,7 +55,10 @@ def style(index: int) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def figure(
-    path: Path | None, width: float, height: float, endings: Sequence[str] = ("png",)
+    path: str | os.PathLike[str] | None,
+    width: float,
+    height: float,
+    endings: Sequence[str] = ("png",),
 ) -> Iterator["Figure"]:
     """A figure of that many inches, saved when what draws into it is done.
 
@@ -82,7 +86,7 @@ def figure(
             drawn = io.BytesIO()
             dated: dict[str, Any] = {"metadata": {"CreationDate": None}} if ending == "pdf" else {}
             made.savefig(drawn, format=ending, dpi=DPI, **dated)
-            files.write_atomically(path.with_suffix(f".{ending}"), drawn.getvalue())
+            files.write_atomically(Path(path).with_suffix(f".{ending}"), drawn.getvalue())
 
 
 class Legend:

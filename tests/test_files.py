@@ -7,7 +7,7 @@ import stat
 import pytest
 from matplotlib.figure import Figure
 
-from jaxdist import files, sharpness, topology
+from jaxdist import files, pictures, sharpness, topology
 from jaxdist.training import metrics
 
 KINDS = {"pipe": stat.S_ISFIFO, "socket": stat.S_ISSOCK, "folder": stat.S_ISDIR}
@@ -76,3 +76,14 @@ def test_what_lies_where_the_new_file_is_made_is_not_written_through(tmp_path):
 def test_the_ending_names_the_format(name, begins, tmp_path):
     files.write_figure(tmp_path / name, Figure())
     assert (tmp_path / name).read_bytes().startswith(begins)
+
+
+def test_a_path_may_be_a_string_in_a_new_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    files.write_atomically("a/b/table.md", "new")
+    with pictures.figure("c/plot", 1, 1):
+        pass
+    with pytest.raises(ValueError, match="local path"):
+        files.write_atomically("scheme://bucket/table.md", "new")
+    written = sorted(str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*.*"))
+    assert written == ["a/b/table.md", "c/plot.png"]
