@@ -20,6 +20,7 @@ VERSIONS = {
     "config": 3,
     "log": 3,
     "summary": 3,
+    "diverged": 3,
     "lock": 3,
     "wandb": 3,
     "comparison": 3,

@@ -19,7 +19,7 @@ NOT_IN_STEPS = (
     *("seed", "steps", "eval_every", "log_every", "checkpoint_every", "revive_every"),
     *("dataset", "shards", "way", "rule", "until", "start", "virtual_seconds", "batch_norm"),
     *("read_ahead", "read_processes", "tensorboard", "wandb", "elastic", "description"),
-    "resumed",
+    *("resumed", "checkpoint_seconds", "schedule", "unwrapped"),
 )
 """What no step looks at. Fields that are not here, as those to come, are parts of a program."""
 NOT_IN_EVALUATIONS = tuple({*NOT_IN_STEPS} - {"seed", "dataset", "shards", "batch_norm"})
@@ -28,6 +28,7 @@ NOT_IN_BEGINNINGS = tuple({*NOT_IN_STEPS} - {"seed", "way", "start"})
 NOT_IN_PARTS = (
     *("seed", "shards", "epochs", "eval_every", "log_every", "checkpoint_every", "revive_every"),
     *("until", "read_ahead", "read_processes", "batch_norm", "tensorboard", "wandb"),
+    "checkpoint_seconds",
 )
 """What of a configuration its task and transformation do not know, but for numbers of the run."""
 
@@ -101,7 +102,13 @@ def _of_same_parts(build: Callable) -> Callable:
     return shared
 
 
+def _only_if_asked(longest_interval: Callable) -> Callable:
+    """Runs do not save by the clock by default here, so that no test depends on its speed."""
+    return functools.wraps(longest_interval)(lambda run: run.checkpoint_seconds or 0.0)
+
+
 PATCHES = (
+    (loop, "longest_interval", _only_if_asked(loop.longest_interval)),
     (building, "_paced", _of_same_parts(building._paced)),
     (federated.Rounds, "program", _of_way(federated.Rounds.program)),
     (advance, "make_step", _once(advance.make_step, NOT_IN_STEPS)),

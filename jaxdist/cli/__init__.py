@@ -278,7 +278,7 @@ def clean_errors(traceback: bool) -> Iterator[None]:
 
     An error that comes through a file of the user's own names its line there. A run that was
     stopped and is saved ends with status 0; one that lost a process, or could not write a file,
-    with 1.
+    with 1; one that diverged, with 3.
     """
     try:
         yield
@@ -299,8 +299,11 @@ def clean_errors(traceback: bool) -> Iterator[None]:
         raise SystemExit(130) from None
     except Exception as error:
         from jaxdist.config import own
-        from jaxdist.training import faults, multihost, saving  # JAX, once it is there anyway
+        from jaxdist.training import divergence, faults, multihost, saving  # JAX is there anyway
 
+        if isinstance(error, divergence.DivergedError) and not traceback:
+            print(f"error: {error}", file=sys.stderr, flush=True)
+            raise SystemExit(3) from None
         failed = isinstance(error, faults.LostProcessError | OSError)
         if not (traceback or failed or isinstance(error, faults.PreemptedError)):
             if (message := own.located(error)) is None:

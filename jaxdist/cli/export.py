@@ -3,11 +3,13 @@
 The mean of the workers, the rule's centre (`--which center`) or a worker (`--which 3`), of the last
 checkpoint or that of `--step`. The file is a NumPy archive or one of safetensors, by its ending;
 the names are "params/..." and "state/..." (`jaxdist.training.portable`). `--start` of
-`jaxdist train` begins from it.
+`jaxdist train` begins from it. The metadata's "dataset" holds the class names and the input
+normalisation, as JSON. The training data is not needed.
 """
 
 import argparse
 import json
+import sys
 from collections.abc import Sequence
 
 from jaxdist import cli
@@ -36,6 +38,8 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def _export(args: argparse.Namespace) -> None:
+    import numpy as np
+
     from jaxdist import __version__
     from jaxdist.config import load
     from jaxdist.training import portable
@@ -50,6 +54,8 @@ def _export(args: argparse.Namespace) -> None:
         config=json.dumps(loaded.run.description),
     )
     portable.write(args.out, model, force=args.force)
+    if not all(np.isfinite(x).all() for x in model.leaves.values()):
+        print(f"warning: {args.out} has NaN or infinite values", file=sys.stderr)
     numbers = sum(x.size for x in model.leaves.values())
     print(
         f"{args.out}: {model.about['which']} of {args.run} at step {loaded.step}, "

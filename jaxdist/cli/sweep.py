@@ -6,7 +6,8 @@ file in DIR. The same command again goes on where it stopped, and trains nothing
 values for a flag, `--rule.period 4 8`, it is a grid: DIR/<configuration>,rule.period=4/seed_<seed>
 and so on; several rules, `--rule mgrawa lgrawa`, are DIR/<configuration>,rule=mgrawa/seed_<seed>,
 and several federated algorithms, `--algorithm fedavg scaffold`, likewise.
-What is wrong with any of the runs is reported before the first is trained.
+What is wrong with any of the runs is reported before the first is trained. A run that diverges is
+recorded in its folder, and the sweep continues with the next.
 """
 
 import argparse
@@ -27,6 +28,7 @@ from jaxdist.cli import flags
 
 if TYPE_CHECKING:
     from jaxdist.config import Config
+    from jaxdist.training import Run
 
 PROG = "jaxdist sweep"
 
@@ -115,29 +117,49 @@ def _sweep(argv: Sequence[str], asked: argparse.Namespace) -> None:
                     f"configs: two are named {name!r}, and would train into one folder; rename one"
                 )
             jobs[name] = job
-    seeds, progress, target = next(
-        (given.seeds, given.progress, given.target) for given, _ in jobs.values()
-    )
+    first = next(iter(jobs.values())).arguments
+    seeds, target = first.seeds, first.target
+    options = {"progress": first.progress, "allow_changed_data": first.allow_changed_data}
     cli.check_seeds(seeds)
     cli.start(max(job.arguments.run.devices for job in jobs.values()))
 
     from jaxdist.config import paced
     from jaxdist.reporting import comparison
-    from jaxdist.training import multihost, train
+    from jaxdist.training import DivergedError, multihost, train
 
     comparison.check_replaceable(asked.workdir)
     todo, timelines = _checked(jobs, seeds, asked.workdir), {}
+    diverged = []
     for (name, seed), config in todo.items():
         if multihost.is_main():
             print(f"{name}, seed {seed}", flush=True)
         run, timeline = paced(config)
         if timeline is not None:
             timelines.setdefault(name, timeline)
-        train(run, _folder(asked.workdir, name, seed), progress=progress)
+        folder = _folder(asked.workdir, name, seed)
+        try:
+            _raise_if_diverged(folder, run)
+            train(run, folder, **options)
+        except DivergedError as error:
+            diverged.append(error)
+            if multihost.is_main():
+                said = f"{name}, seed {seed} diverged by step {error.step}"
+                print(f"warning: {said}; the sweep continues", file=sys.stderr, flush=True)
     if multihost.is_main():
         comparison.write(asked.workdir, list(jobs), seeds, target)
         if timelines:
             comparison.plot_timelines(timelines, asked.workdir / "timelines.png")
+    if len(diverged) == len(todo):
+        raise diverged[-1]
+
+
+def _raise_if_diverged(folder: Path, run: "Run") -> None:
+    """Raises the `DivergedError` of an earlier attempt at this very run, which would only recur."""
+    from jaxdist.training import record
+
+    error = record.divergence(folder)
+    if error is not None and record.began_as(folder, run):
+        raise error
 
 
 def _jobs(
@@ -200,7 +222,7 @@ def _checked(
                     config = within(config, arguments.bytes_budget)
                 run, _ = paced(config)
                 folder = _folder(workdir, name, seed)
-                record.check_free(folder, run)
+                record.check_free(folder, run, allow_changed_data=arguments.allow_changed_data)
                 if run.start is not None and not steps_in(folder / record.CHECKPOINTS):
                     run.start.given(jax.eval_shape(functools.partial(initial_model, run)))
                 todo[name, seed] = config
@@ -256,6 +278,7 @@ def _arguments(default: "Config") -> type:
                 the task's primary metric, such as test accuracy. For any other evaluation metric,
                 write NAME=VALUE (such as test_loss=0.5), 'NAME>=VALUE' or 'NAME<=VALUE'.
             progress: Show a progress bar for each run.
+            allow_changed_data: Resume runs although the data differs from what they trained on.
             traceback: Show the full traceback of an error.
         """
 
@@ -270,6 +293,7 @@ def _arguments(default: "Config") -> type:
         bytes_budget: float | None = None
         target: str | None = None
         progress: bool = True
+        allow_changed_data: bool = False
         traceback: bool = False
 
     return Arguments

@@ -78,6 +78,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
             imports: Python files that register your own components.
             progress: Show a progress bar.
             profile: Trace a few early steps into WORKDIR/profile, for XProf and Perfetto.
+            allow_changed_data: Resume although the data differs from what the run was trained on.
             traceback: Show the full traceback of an error.
         """
 
@@ -90,6 +91,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
         progress: bool = True
         profile: bool = False
+        allow_changed_data: bool = False
         traceback: bool = False
 
     asked = cli.check_flags(argv, Arguments, default, given.config)
@@ -106,14 +108,16 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
     run = record.continued(given.workdir, run)
     finished = record.finished(given.workdir, run) is not None
     shown = {"progress": arguments.progress, "profile": arguments.profile}
-    summary = train(run, given.workdir, **shown)
+    summary = train(run, given.workdir, allow_changed_data=arguments.allow_changed_data, **shown)
+    if (diverged := record.divergence(given.workdir)) is not None:  # finished by jaxdist 0.2.0
+        raise diverged
     if multihost.is_main():
         if finished:
             print("this run was finished before: nothing was trained, traced or written now")
         report(summary, given.workdir, run.task.headline)
 
 
-def report(summary: Mapping[str, Any], workdir: Path, headline: "Headline") -> None:
+def report(summary: Mapping[str, Any], workdir: str | Path, headline: "Headline") -> None:
     """Prints how a run ended, and where its files are."""
     from rich.console import Console
     from rich.text import Text
@@ -127,8 +131,13 @@ def report(summary: Mapping[str, Any], workdir: Path, headline: "Headline") -> N
         "consensus distance": f"{summary['consensus_distance']:.4g}",
         "bytes sent": f"{summary['bytes_sent_per_worker']:,}  by a worker, on average",
         "time": f"{summary['seconds']:.1f} s for {summary['steps']} steps, with compiling",
-        "plots": str(workdir.absolute() / "plots"),
+        "plots": str(Path(workdir).absolute() / "plots"),
     }
+    if "epsilon" in summary:
+        rows["privacy"] = (
+            f"epsilon {summary['epsilon']:.4g} at delta {summary['delta']:g} per client, for the "
+            "models only and if the seed is secret"
+        )
     console = Console(soft_wrap=True)
     console.print()
     for name, value in rows.items():

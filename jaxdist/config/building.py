@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import logging
 import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -25,10 +26,13 @@ from jaxdist.config.places import places
 from jaxdist.data import Dataset, Sampler, with_flipped_labels
 from jaxdist.models import Model
 from jaxdist.specs import Specs, tensor_parallel
-from jaxdist.training import Loaded, Portable, Run, Start, portable, record, targets
+from jaxdist.training import Loaded, Portable, Run, Start, data_record, portable, record, targets
+from jaxdist.training.rates import Stretched
 from jaxdist.training.way import Way
 from jaxdist.training.ways import EveryStep, Overlap, Rounds
 from jaxdist.workers import Workers
+
+log = logging.getLogger(__name__)
 
 
 def build(config: Config, devices: Sequence[jax.Device] | None = None) -> Run:
@@ -98,6 +102,9 @@ def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None
     It is opened on the devices that there are here, whatever it was trained on, and without its
     teacher, if it had one: nobody need be there, and its batches have no soft labels.
 
+    The training data is not needed either. If it cannot be read, only using the examples of
+    `run.dataset` fails. The model always gets the normalisation that it was trained with.
+
     Args:
         workdir: the folder that it was trained in.
         run: the run itself, if it was not built of a configuration; else that of the folder's
@@ -125,9 +132,80 @@ def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None
     config = dataclasses.replace(config, workers=config.workers or _workers(folder))
     most = min(jax.device_count(), config.workers)
     number = next(n for n in range(most, 0, -1) if config.workers % n == 0)
+    config, absent = _on_recorded_data(config, folder)
+    for source in absent:
+        source.probing = True
     built = build(config, jax.devices()[:number])
     built = dataclasses.replace(built, description=described.plain())
-    return training.load(folder, built, step=step)
+    loaded = training.load(folder, built, step=step)
+    for source in absent:
+        source.probing = False
+    return loaded
+
+
+def _on_recorded_data(config: Config, folder: Path) -> tuple[Config, list[data_record.Absent]]:
+    """The configuration with the data set that a run has recorded, and its absent sources.
+
+    Raises:
+        ValueError: if the run has recorded nothing and its data cannot be read.
+    """
+    recorded = record.recorded_data(folder)
+    try:
+        dataset = config.data()
+        if recorded is not None:
+            dataset = _as_recorded(dataset, recorded, folder)
+    except (ValueError, OSError, ImportError) as error:
+        if recorded is None:
+            raise ValueError(
+                f"{error}. The run in {str(folder)!r} was saved before jaxdist 0.3.0, so opening "
+                f"it needs its training data: put the data back at that path"
+            ) from error
+        reason = f"the examples of the run in {str(folder)!r} are unavailable: {error}"
+        return _without_examples(config, recorded, reason)
+    return dataclasses.replace(config, data=config.data.made_by(lambda: dataset)), []
+
+
+def _as_recorded(dataset: Dataset, recorded: data_record.Record, folder: Path) -> Dataset:
+    """The examples that are there now, with the fields that the run was trained with.
+
+    Raises:
+        ValueError: if they are of another number, shape or set of classes.
+    """
+    now = data_record.describe(dataset, recorded)
+    if not (changes := "; ".join(data_record.differences(recorded, now))):
+        return dataset
+    if not data_record.interchangeable(recorded, now):
+        raise ValueError(f"the data has been replaced since training ({changes})")
+    log.warning(
+        "the data of %s has changed since training (%s); the model keeps its own normalisation",
+        folder,
+        changes,
+    )
+    return data_record.restored(recorded, dataset.train, dataset.test)
+
+
+def _without_examples(
+    config: Config, recorded: data_record.Record, reason: str
+) -> tuple[Config, list[data_record.Absent]]:
+    """A configuration with the same model and state that reads no examples."""
+    sources = [data_record.Absent(recorded[split], reason) for split in data_record.SPLITS]
+    dataset, sizes = data_record.restored(recorded, *sources), recorded["shards"]
+
+    def split(source: Any, number: int, seed: int) -> list[np.ndarray]:
+        if number != len(sizes):  # the base workers of an elastic run
+            return component("shards", "iid")(source, number, seed)
+        return np.split(np.arange(sum(sizes)) % len(source), np.cumsum(sizes)[:-1])
+
+    slot = "shards" if config.algorithm() is None else "partition"
+    changes: dict[str, Any] = {
+        "data": config.data.made_by(lambda: dataset),
+        slot: getattr(config, slot).made_by(split),
+        "label_noise": 0.0,
+        "federated": dataclasses.replace(config.federated, features=None),
+    }
+    if config.attack.factory == "label_flip":
+        changes["attack"] = component("attack", "none")
+    return dataclasses.replace(config, **changes), sources
 
 
 def _workers(folder: Path) -> int:
@@ -143,7 +221,7 @@ def _paced(
     where = places(config) if devices is None else [devices]
     workers, *others = (Workers.create(config.workers, devices=d, inner=inner) for d in where)
     config, described = (_grouped(each, workers) for each in (config, described))
-    dataset = config.data()
+    dataset = as_read = config.data()
     if len(dataset.input_shape) != 3 and config.augment != Augment():
         raise ValueError(
             f"augment={config.augment}: allowed is {Augment()}, as augment changes images; the "
@@ -153,7 +231,7 @@ def _paced(
         of_clients = federated(config, dataset, algorithm)
         dataset = seen(config, noisy(config, dataset), of_clients["way"].parts)
         model = make_model(config, dataset)
-        run = _run(config, described, workers, dataset, model, **of_clients)
+        run = _run(config, described, workers, dataset, as_read, model, **of_clients)
         return clocked(config, run), None
     shards = config.shards(dataset.train, config.workers, config.seed)
     dataset = noisy(config, dataset)
@@ -183,12 +261,14 @@ def _paced(
         described,
         workers,
         dataset,
+        as_read,
         model,
         tx=make(**options),
         rule=rule,
         shards=shards,
         batch_size=batch_size,
         steps=steps,
+        schedule=Stretched(functools.partial(config.schedule, learning_rate), steps),
         probe_period=row.barrier(options) if "probe_grad" in row.asks(options) else None,
         way=_way(config, next(iter(others), None)),
     )
@@ -214,6 +294,7 @@ def _run(
     described: Config,
     workers: Workers,
     dataset: Dataset,
+    as_read: Dataset,
     model: Model,
     **others: Any,
 ) -> Run:
@@ -233,6 +314,7 @@ def _run(
         "eval_every": config.eval_every,
         "log_every": config.log_every,
         "checkpoint_every": config.checkpoint_every,
+        "checkpoint_seconds": config.checkpoint_seconds,
         "revive_every": config.revive_every,
         "until": until,
         "start": _start(config),
@@ -241,6 +323,7 @@ def _run(
         "tensorboard": config.tensorboard,
         "wandb": config.wandb,
         "elastic": config.base_workers > 0,
+        "unwrapped": lambda given: as_read if given is dataset else given,
         "description": described.plain(),
         "completed": completed,
     }

@@ -1,6 +1,7 @@
 """The federated part of a run, from its configuration."""
 
 import dataclasses
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -26,6 +27,7 @@ from jaxdist.federated import (
     robustly,
 )
 from jaxdist.training import Run
+from jaxdist.training.rates import Stretched
 from jaxdist.training.state import abstract
 
 UNUSED = (
@@ -81,7 +83,14 @@ def federated(config: Config, dataset: Dataset, algorithm: Algorithm) -> dict[st
     tx = optax.chain(config.optimizer(1.0), by_step(rate))
     momentum = sgd_momentum(config.optimizer.make, config.optimizer.options())
     solver = Solver(tx, rate, momentum, rounds)
+    if of.store is not None and config.checkpoint_seconds:
+        raise ValueError(
+            f"checkpoint_seconds={config.checkpoint_seconds} is unsupported with federated.store, "
+            f"which saves only every checkpoint_every rounds"
+        )
     return {
+        "checkpoint_seconds": config.checkpoint_seconds if of.store is None else 0,
+        "schedule": Stretched(functools.partial(config.schedule, config.learning_rate), rounds),
         "tx": optax.with_extra_args_support(optax.identity()),
         "rule": config.algorithm.factory,
         "shards": [np.sort(np.concatenate(parts))] * config.workers,  # any client may come to any
@@ -137,7 +146,8 @@ def seen(config: Config, dataset: Dataset, parts: Sequence[np.ndarray]) -> Datas
         )
     if (features := config.federated.features) is None:
         return dataset
-    train = feature_skew.apply(features, dataset.train, parts, config.seed)
+    scale = dataset.scale if dataset.mean else None
+    train = feature_skew.apply(features, dataset.train, parts, config.seed, scale=scale)
     return dataclasses.replace(dataset, train=train)
 
 
@@ -154,10 +164,12 @@ def _on_its_way(config: Config, algorithm: Algorithm) -> Algorithm:
         raise ValueError(f"{given}: allowed is one of them")
     if of.noise and not of.clip:
         raise ValueError(f"federated.noise={of.noise}: allowed without federated.clip is 0")
+    if of.delta is not None and not of.noise:
+        raise ValueError(f"federated.delta={of.delta} has no effect without federated.noise")
     if of.compress is not None:
         return compressed(algorithm, of.compress)
     if of.aggregate is not None:
         return robustly(algorithm, of.aggregate)
     if of.clip:
-        return private(algorithm, clip=of.clip, noise=of.noise, cohort=of.cohort)
+        return private(algorithm, clip=of.clip, noise=of.noise, cohort=of.cohort, delta=of.delta)
     return algorithm

@@ -26,6 +26,8 @@ class Federated:
             this.
         noise: Noise multiplier for differential privacy. Gaussian noise with standard deviation
             `noise * clip` is added to the summed client updates.
+        delta: The delta at which a run with noise reports its epsilon. By default 1e-5, or
+            0.1 / clients if that is smaller.
     """
 
     clients: int = 30
@@ -40,6 +42,7 @@ class Federated:
     aggregate: str | None = None
     clip: float = 0.0
     noise: float = 0.0
+    delta: float | None = None
 
     def __post_init__(self):
         object.__setattr__(self, "dropped", tuple(self.dropped))

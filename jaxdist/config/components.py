@@ -50,6 +50,14 @@ SLOTS: dict[str, dict[str, Any]] = {
     "algorithm": {"none": no_algorithm, **ALGORITHMS},
 }
 
+EARLIER_READING: dict[str, dict[str, Any]] = {
+    "letor": {"standardize": False},
+    "image_folder": {"legacy_listing": True},
+    "clip_folder": {"legacy_listing": True},
+    "tokens": {"format": "raw"},
+    "text": {"format": "raw"},
+}
+"""For each reader, the options that select how 0.2.0 read files, where a saved run lacks them."""
 
 _FILES: dict[Callable, str] = {}
 """The file of each factory that is a user's own."""
@@ -78,6 +86,11 @@ class Component:
     def __call__(self, *args, **given):
         """What the factory makes of the arguments and the options."""
         return self.make(*args, **given, **self.options())
+
+    def made_by(self, make: Callable) -> "Component":
+        """A component of the same name and options that calls `make`, without the options."""
+        namespace = {"__call__": lambda _, *args, **given: make(*args, **given)}
+        return type(type(self).__name__, (type(self),), namespace)(**self.options())
 
     def options(self) -> dict[str, Any]:
         """The factory's keyword arguments."""
@@ -177,6 +190,8 @@ def read_plain(slot: str, plain: Mapping[str, Any]) -> Component:
     """
     options = {**plain}
     factory, file = options.pop("factory"), options.pop("import", None)
+    if slot == "data":
+        options = EARLIER_READING.get(factory, {}) | options
     known = SLOTS[slot].get(factory)
     if file is not None and (known is None or known not in _FILES):
         gone = "" if Path(file).is_file() else ", or where the file is now (it is gone from there)"

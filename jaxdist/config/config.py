@@ -10,7 +10,7 @@ import jax
 
 from jaxdist._compat import configs as old_configs
 from jaxdist._compat.table import VALUES as OLD_VALUES
-from jaxdist.checks import check_above, check_integer
+from jaxdist.checks import check_above, check_integer, check_least
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_plain
 from jaxdist.config.speed import Clock
@@ -100,6 +100,9 @@ class Config:
         eval_every: Steps between evaluations. 0 evaluates only at the end.
         log_every: Steps between logged metrics.
         checkpoint_every: Steps between checkpoints. 0 saves only at the end.
+        checkpoint_seconds: Also save when this many seconds have passed since the last checkpoint,
+            and more often early in the run. 0 disables this. The default is 300, or 0 if
+            checkpoint_every is 0.
         until: Stop at the first evaluation that reaches a target, such as 'test_loss<=0.1', or
             '0.9' for the task's primary metric.
         tensorboard: Also write TensorBoard events.
@@ -168,6 +171,7 @@ class Config:
     eval_every: int = 100
     log_every: int = 10
     checkpoint_every: int = 500
+    checkpoint_seconds: float | None = None
     until: str | None = None
     tensorboard: bool = False
     wandb: str | None = None
@@ -195,6 +199,8 @@ class Config:
                 check_integer(field.name, value, least.get(field.name, 0))
         check_microbatches(self.batch_size, self.microbatches)
         check_grain("read_processes", self.read_processes)
+        if self.checkpoint_seconds is not None:
+            check_least("checkpoint_seconds", self.checkpoint_seconds)
         try:
             point_name(self.start_from)
         except ValueError as error:
@@ -225,8 +231,9 @@ class Config:
         """The whole configuration as plain JSON types; `from_plain` reads it back."""
         plain = dataclasses.asdict(self)
         plain |= {slot: getattr(self, slot).plain() for slot in SLOTS}
-        if self.until is None:
-            del plain["until"]
+        for name in ("until", "checkpoint_seconds"):
+            if plain[name] is None:
+                del plain[name]
         if self.precision == "float32":
             del plain["precision"]
         if self.start is None:  # as in the runs that were made before there was one
@@ -272,12 +279,13 @@ def completed(plain: Mapping[str, Any]) -> Mapping[str, Any]:
         return plain
 
 
-def read_run(file: Path) -> Config:
+def read_run(file: str | Path) -> Config:
     """The configuration of a run, of its `config.json`.
 
     Raises:
         ValueError: if the file is none, or as `from_plain`.
     """
+    file = Path(file)
     try:
         return from_plain(current_config(json.loads(file.read_text()), file)["config"])
     except (*_NO_JSON, KeyError, TypeError, AttributeError):

@@ -1,10 +1,10 @@
-"""Settings that a resumed run inherits from its folder, because 0.1.0 had other defaults."""
+"""Settings that a resumed run inherits from its folder, because earlier releases differed."""
 
 import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
-from jaxdist.config.components import component, read_plain
+from jaxdist.config.components import EARLIER_READING, component, read_plain
 from jaxdist.config.config import Config, completed
 from jaxdist.models.transformer import SIZES
 from jaxdist.training.migration import pinned
@@ -33,6 +33,11 @@ def inherited(config: Config, saved: Mapping[str, Any]) -> Config:
     if "model" in slots and was_classification and config.task.factory == "language_model":
         slots.append("task")  # 0.1.0 trained Transformers on the same loss, but reported accuracy
     components: dict[str, Any] = {slot: read_plain(slot, saved[slot]) for slot in slots}
+    data, reading = saved.get("data"), EARLIER_READING.get(config.data.factory, {})
+    if isinstance(data, Mapping) and data.get("factory") == config.data.factory:
+        kept = {name: old for name, old in reading.items() if data.get(name) == old}
+        if (as_read := dataclasses.replace(config.data, **kept)) != config.data:
+            components["data"] = as_read
     return dataclasses.replace(config, **components) if components else config
 
 

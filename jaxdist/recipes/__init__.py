@@ -77,6 +77,7 @@ def train(
     *,
     imports: Sequence[str | Path] = (),
     progress: bool = True,
+    allow_changed_data: bool = False,
     **overrides: Any,
 ) -> dict[str, Any]:
     """Trains a recipe with overrides, or resumes it if the working directory has a checkpoint.
@@ -89,6 +90,7 @@ def train(
         workdir: the folder for metrics, plots and checkpoints.
         imports: Python files that register your own components, as `--import` takes.
         progress: whether to show a progress bar.
+        allow_changed_data: whether to resume although the data is not what the run was trained on.
         **overrides: values to change, as `load` takes them.
 
     Returns:
@@ -97,6 +99,7 @@ def train(
     Raises:
         ValueError: for an unknown recipe or override, for an override that would have no effect,
             and as `jaxdist.training.train` does.
+        DivergedError: if no worker is finite any more.
 
     Example:
         >>> import tempfile
@@ -126,7 +129,7 @@ def train(
     whole, options = grouped(overrides)
     given = [*whole, *(f"{name}.{option}" for name in options for option in options[name])]
     effects.check(chosen, run, {name: name for name in given})
-    return training.train(run, workdir, progress=progress)
+    return training.train(run, workdir, progress=progress, allow_changed_data=allow_changed_data)
 
 
 def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":

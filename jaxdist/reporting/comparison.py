@@ -34,7 +34,7 @@ def measures(headline: Headline) -> tuple[str, ...]:
     )
 
 
-def common(workdirs: Sequence[Path]) -> Headline:
+def common(workdirs: Sequence[str | Path]) -> Headline:
     """What the models of all these runs are compared by.
 
     Raises:
@@ -48,11 +48,12 @@ def common(workdirs: Sequence[Path]) -> Headline:
 
 
 def write(
-    workdir: Path, names: Sequence[str], seeds: Sequence[int], target: str | None = None
+    workdir: str | Path, names: Sequence[str], seeds: Sequence[int], target: str | None = None
 ) -> None:
     """Writes `comparison.png`, `.pdf`, `.md` and `.json`, and prints the table.
 
-    What is not finished is named below the table, and is no part of any mean.
+    What is not finished is named below the table, and is no part of any mean. A configuration with
+    a seed that diverged has no means at all, and comes last.
 
     Args:
         workdir: the folder that holds the runs, `<name>/seed_<seed>`.
@@ -60,43 +61,62 @@ def write(
         seeds: the seeds that each was trained with.
         target: a number, or `NAME>=NUMBER` and its like; the table then has when it was reached.
     """
-    summaries, logs, missing = {}, {}, []
+    workdir = Path(workdir)
+    summaries, logs, missing, compared = {}, {}, [], []
     for name in names:
         folders = {seed: workdir / name / f"seed_{seed}" for seed in seeds}
-        there = [seed for seed in seeds if (folders[seed] / record.SUMMARY).exists()]
-        missing += [f"{name}/seed_{seed}" for seed in seeds if seed not in there]
+        diverged = [seed for seed in seeds if record.divergence(folders[seed]) is not None]
+        others = [seed for seed in seeds if seed not in diverged]
+        there = [seed for seed in others if (folders[seed] / record.SUMMARY).exists()]
+        missing += [f"{name}/seed_{seed}" for seed in others if seed not in there]
+        compared += [folders[seed] for seed in there + diverged]
         if there:
             runs = [folders[seed] for seed in there]
             summaries[name] = summarize(runs, target) | {"seeds": there}
             logs[name] = [metrics.read(run / record.METRICS) for run in runs]
+        if diverged:
+            summaries[name] = _without_means(summaries.get(name, {"seeds": []}), diverged)
     if not summaries:
         raise ValueError(f"workdir={str(workdir)!r} holds no finished run: {', '.join(missing)}")
     check_replaceable(workdir)
     stamped = {name: formats.stamped("comparison", each) for name, each in summaries.items()}
     metrics.write_json(workdir / "comparison.json", stamped)
-    there = [
-        workdir / name / f"seed_{seed}" for name, of in summaries.items() for seed in of["seeds"]
-    ]
-    headline = common(there)
+    headline = common(compared)
     text = table(summaries, missing, headline, target)
     files.write_atomically(workdir / "comparison.md", text)
-    panels.overview(logs, workdir / "comparison.png", headline=headline)
-    print(f"\n{text}\n{workdir / 'comparison.png'}")
+    print(f"\n{text}")
+    figure = workdir / "comparison.png"
+    if logs:
+        labels = {name: f"{name} (without diverged seeds)" for name in logs}
+        labels = {name: text for name, text in labels.items() if "diverged" in summaries[name]}
+        panels.overview(logs, figure, labels, headline=headline)
+        print(figure)
+    else:
+        for stale in (figure, figure.with_suffix(".pdf")):
+            stale.unlink(missing_ok=True)
 
 
-def check_replaceable(workdir: Path) -> None:
+def _without_means(summary: Mapping[str, Any], diverged: Sequence[int]) -> dict[str, Any]:
+    """A configuration's summary without means, as those of the surviving seeds would flatter it."""
+    unknown = {"mean": np.nan, "std": np.nan}
+    is_measure = lambda of: isinstance(of, dict) and "values" in of
+    cleared = {name: of | unknown if is_measure(of) else of for name, of in summary.items()}
+    return cleared | {"diverged": list(diverged)}
+
+
+def check_replaceable(workdir: str | Path) -> None:
     """Raises a ValueError if a newer jaxdist wrote the sweep's `comparison.json`.
 
     Each entry carries the format version, because the top-level keys name the configurations.
     """
-    path = workdir / "comparison.json"
+    path = Path(workdir) / "comparison.json"
     with contextlib.suppress(OSError, json.JSONDecodeError, UnicodeDecodeError):
         content = json.loads(path.read_text()) if path.is_file() else {}
         for entry in [content, *content.values()] if isinstance(content, dict) else []:
             formats.opened("comparison", entry, path)
 
 
-def summarize(runs: Sequence[Path], target: str | None = None) -> dict[str, Any]:
+def summarize(runs: Sequence[str | Path], target: str | None = None) -> dict[str, Any]:
     """Mean, standard deviation (NaN of one run) and values of each measure over some runs.
 
     Args:
@@ -104,10 +124,11 @@ def summarize(runs: Sequence[Path], target: str | None = None) -> dict[str, Any]
         target: as of `write`; the measures "train_seconds_to_target" and, on a virtual clock,
             "virtual_seconds_to_target" are when an evaluation first reached it, NaN if none did.
     """
-    headline = common(runs)
+    folders = [Path(run) for run in runs]
+    headline = common(folders)
     goal = None if target is None else targets.read(target, headline)
-    summaries = [_summary(run, goal, headline) for run in runs]
-    config = record.read_config(runs[0] / record.CONFIG)["config"]
+    summaries = [_summary(run, goal, headline) for run in folders]
+    config = record.read_config(folders[0] / record.CONFIG)["config"]
     steps = [summary["steps"] for summary in summaries]
     result: dict[str, Any] = {
         name: config[name] for name in ("rule", "algorithm") if name in config
@@ -154,15 +175,20 @@ def table(
     columns = {
         head: (measure, show)
         for head, (measure, show) in columns.items()
-        if any(measure in of for of in summaries.values())
+        if measure == test or any(measure in of for of in summaries.values())
     }
     if "consensus_before_sync" not in (measure for measure, _ in columns.values()):
         columns = {"consensus distance" * (h == "at the end") or h: c for h, c in columns.items()}
     rows = [("configuration", *columns), ("---",) * (1 + len(columns))]
     rank = lambda item: headline.rank(item[1][headline.test]["mean"])
+    diverged = {name: of for name, of in summaries.items() if of.get("diverged")}
+    summaries = {name: of for name, of in summaries.items() if name not in diverged}
     for name, of in sorted(summaries.items(), key=rank):
         cells = [show(of[measure]) if measure in of else "" for measure, show in columns.values()]
         rows.append((name, *cells))
+    for name, of in diverged.items():
+        failed, ended = len(of["diverged"]), len(of["diverged"]) + len(of["seeds"])
+        rows.append((name, f"diverged ({failed} of {ended} seeds)", *[""] * (len(columns) - 1)))
     lines = [f"| {' | '.join(row)} |" for row in rows]
     notes = [
         *_seeds(summaries),
@@ -181,7 +207,7 @@ def table(
     return "\n".join([*lines, "", *notes, ""])
 
 
-def plot_timelines(timelines: Mapping[str, Timeline], path: Path) -> None:
+def plot_timelines(timelines: Mapping[str, Timeline], path: str | Path) -> None:
     """When workers compute, wait and communicate: a panel for each run, up to its second sync.
 
     Of the first seed; the clocks of the others differ where speeds are drawn.

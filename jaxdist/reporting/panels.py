@@ -61,7 +61,11 @@ Runs = Mapping[str, Sequence[Lines]]
 
 
 def draw(
-    runs: Runs, folder: Path, labels: Mapping[str, str], width: str, headline: Headline = ACCURACY
+    runs: Runs,
+    folder: str | Path,
+    labels: Mapping[str, str],
+    width: str,
+    headline: Headline = ACCURACY,
 ) -> list[Path]:
     """Draws each panel as a figure of its own, as PNG and as PDF.
 
@@ -75,6 +79,7 @@ def draw(
     Returns:
         The PNGs.
     """
+    folder = Path(folder)
     folder.mkdir(parents=True, exist_ok=True)
     drawn = _with_values(runs, headline)
     for name, panel in drawn.items():
@@ -84,7 +89,7 @@ def draw(
 
 def overview(
     runs: Runs,
-    path: Path,
+    path: str | Path,
     labels: Mapping[str, str] | None = None,
     headline: Headline = ACCURACY,
 ) -> None:
@@ -93,7 +98,9 @@ def overview(
     _figure(runs, drawn, path, labels or {}, pictures.WIDTHS["page"], 3)
 
 
-def dots(found: Mapping[str, Mapping[str, Sequence[float]]], path: Path, unit: str = "") -> None:
+def dots(
+    found: Mapping[str, Mapping[str, Sequence[float]]], path: str | Path, unit: str = ""
+) -> None:
     """A panel for each measure, with a line for each configuration.
 
     A line has a dot for each run, and their mean with the standard deviation.
@@ -173,7 +180,7 @@ def _with_values(runs: Runs, headline: Headline) -> dict[str, Panel]:
 def _figure(
     runs: Runs,
     drawn: Sequence[Panel],
-    path: Path,
+    path: str | Path,
     labels: Mapping[str, str],
     width: float,
     columns: int,

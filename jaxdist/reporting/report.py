@@ -1,6 +1,7 @@
 """The HTML report about runs: one file without scripts, with tables, curves and configuration."""
 
 import base64
+import collections
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -26,7 +27,7 @@ MANY_WORKERS = 16
 
 
 def render(
-    runs: Sequence[Run], workdirs: Sequence[Path], labels: Mapping[str, str] | None = None
+    runs: Sequence[Run], workdirs: Sequence[str | Path], labels: Mapping[str, str] | None = None
 ) -> str:
     """The page about these runs, best first; `labels` are what to call configurations."""
     labels = labels or {}
@@ -44,7 +45,7 @@ def render(
         "Summary": _summary(runs, summaries, colors, headline),
         "Curves": _curves(runs, colors, labels, headline),
         "What the rule reports": (_rule(run, headline) for run in runs),
-        "Timelines on the virtual clock": map(_timelines, workdirs),
+        "Timelines on the virtual clock": map(_timelines, map(Path, workdirs)),
         "Sharpness": map(_sharpness, runs),
         "Configuration": _compare("option", {run.name: run.config for run in runs}),
         "Environment": _compare("of", {run.name: run.environment for run in runs}),
@@ -71,13 +72,17 @@ def _over_seeds(
     for head, of in columns_of(headline).items():
         if any(of[0] in summaries[run.name] for each in groups.values() for run in each):
             columns[head] = of
-    for group, of in groups.items():
+    diverged = collections.Counter(run.group for run in runs if run.diverged)
+    for group, of in sorted(groups.items(), key=lambda item: item[0] in diverged):
         color = next(colors[run.name] for run in runs if run.group == group)
         row = [page.join([page.swatch(color), labels.get(group, group)]), len(of)]
         for measure, scale, unit in columns.values():
             values = [summaries[run.name][measure] for run in of if measure in summaries[run.name]]
             whole = values and len(values) == len(of)
-            row.append(seeds.spread(values, scale, unit, "\u00b1") if whole else "")
+            if group in diverged:  # a mean over the other seeds would flatter it
+                row.append(f"{diverged[group]} diverged" if measure == headline.test else "")
+            else:
+                row.append(seeds.spread(values, scale, unit, "\u00b1") if whole else "")
         rows.append(row)
     caption = "Mean \u00b1 standard deviation (n - 1) over the finished seeds"
     yield page.table(caption, ["configuration", "finished seeds", *columns], rows)
@@ -104,7 +109,7 @@ def _summary(
                 run.config.get("workers", ""),
             ],
         )
-        steps = f"{of['steps']:,}" + ("" if run.finished else " (not finished)")
+        steps = f"{of['steps']:,}" + ("" if run.finished else f" ({run.status})")
         name = page.join([page.swatch(colors[run.name]), run.name])
         cells = (_number(of[m], *form) if m in of else "" for m, *form in columns.values())
         rows.append((name, *options, steps, *cells))
@@ -113,7 +118,8 @@ def _summary(
     yield tag("p", NOTE.format(title=headline.title.capitalize()), class_="faint")
     for run in (run for run in runs if not run.finished):
         last = {"step": 0, "epoch": 0} | (run.lines[-1] if run.lines else {})
-        where = f" has no {record.SUMMARY}: at step {last['step']}, epoch {last['epoch']}."
+        why = "diverged" if run.diverged else f"has no {record.SUMMARY}"
+        where = f" {why}: at step {last['step']}, epoch {last['epoch']}."
         tested = [line["step"] for line in run.lines if headline.test in line]
         ended = f" It was evaluated last at step {tested[-1]}." if tested else ""
         yield tag("p", tag("strong", run.name), where, tag("span", ended))

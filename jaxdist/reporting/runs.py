@@ -22,7 +22,13 @@ class Run(NamedTuple):
     config: dict[str, Any]
     environment: dict[str, Any]
     lines: list[dict[str, Any]]
-    finished: bool
+    finished: bool  # with a finite model
+    diverged: bool = False
+
+    @property
+    def status(self) -> str:
+        """Why it is in no mean; empty if it is finished."""
+        return "diverged" if self.diverged else "" if self.finished else "not finished"
 
     def series(self, name: str, across: str = "step") -> tuple[np.ndarray, np.ndarray]:
         """What a quantity is drawn against, `[T]`, and its values, `[T]` or `[T, W]`."""
@@ -35,7 +41,7 @@ class Run(NamedTuple):
             raise ValueError(f"{path}: {name!r} is not numbers of one shape") from None
 
 
-def read(workdirs: Sequence[Path]) -> list[Run]:
+def read(workdirs: Sequence[str | Path]) -> list[Run]:
     """The runs in the folders, in their order.
 
     Raises:
@@ -56,8 +62,10 @@ def read(workdirs: Sequence[Path]) -> list[Run]:
         name = folder.relative_to(common).as_posix()
         group = name.rpartition("/seed_")[0] if of_seed(folder) else name
         config = flatten(saved.pop("config"))
-        finished = (folder / record.SUMMARY).exists()
-        runs.append(Run(name, group, folder, config, flatten(saved), lines, finished))
+        saved.pop("dataset", None)
+        diverged = record.divergence(folder) is not None
+        finished = (folder / record.SUMMARY).exists() and not diverged
+        runs.append(Run(name, group, folder, config, flatten(saved), lines, finished, diverged))
     return runs
 
 
@@ -84,6 +92,9 @@ def summarize(run: Run) -> dict[str, Any]:
     values = {"steps": 0} | {name: value for line in run.lines for name, value in line.items()}
     if (headline := record.headline(run.folder)).workers in values:
         values |= comparison.of_workers(values, headline)
+    if run.diverged:  # its last evaluation may well have been good
+        scores = {*comparison.measures(headline)[:5]} & {headline.test, *values}
+        values |= dict.fromkeys(scores, np.nan)
     sent = values.get("bytes_sent", 0)
     return values | {"steps": values.get("step", 0), "bytes_sent_per_worker": sent}
 
@@ -98,13 +109,13 @@ def grouped(runs: Iterable[Run]) -> dict[str, list[Run]]:
 
 def missing(runs: Sequence[Run]) -> list[str]:
     """What others have and a configuration has not: seeds that nobody began, or finished."""
-    seeds: dict[str, dict[str, bool]] = {}
+    seeds: dict[str, dict[str, str]] = {}
     for run in runs:
-        seeds.setdefault(run.group, {})[run.folder.name] = run.finished
+        seeds.setdefault(run.group, {})[run.folder.name] = run.status
     every = sorted({seed for of in seeds.values() if len(of) > 1 for seed in of})
     return [
-        f"{group}/{seed}" + (" (not finished)" if seed in of else " (not there)")
+        f"{group}/{seed} ({of.get(seed, 'not there')})"
         for group, of in seeds.items()
         for seed in (every if next(iter(of)).startswith("seed_") else of)
-        if not of.get(seed)
+        if of.get(seed) != ""
     ]

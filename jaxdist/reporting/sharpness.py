@@ -16,14 +16,14 @@ Result = Mapping[str, Any]
 NO_MEASURE = ("slice",)
 
 
-def write_run(folder: Path, result: Result) -> None:
+def write_run(folder: str | Path, result: Result) -> None:
     """Writes `sharpness.md` and `sharpness.png` of one run.
 
     Args:
         folder: where they go.
         result: what `jaxdist sharpness.measure` returns.
     """
-    points = result["points"]
+    folder, points = Path(folder), result["points"]
     names = _measures(points.values())
     rows = [(name, [_with_error(point.get(name)) for point in points.values()]) for name in names]
     notes = f"At step {result['step']}; {_settings(result)} The value +- its standard error."
@@ -37,13 +37,14 @@ def write_run(folder: Path, result: Result) -> None:
     sharpness.plot(drawn, folder / "sharpness.png")
 
 
-def write_comparison(folder: Path, results: Mapping[Path, Result]) -> None:
+def write_comparison(folder: str | Path, results: Mapping[Path, Result]) -> None:
     """Writes `sharpness.json`, `.md` and `.png` of several runs, the seeds of each together.
 
     Args:
         folder: where they go.
         results: what `jaxdist sharpness.measure` returns, by the run's folder.
     """
+    folder = Path(folder)
     groups: dict[str, list[Result]] = {}
     for run, result in results.items():
         name = run.parent.name if run.name.startswith("seed_") else run.name

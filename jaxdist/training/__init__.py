@@ -2,6 +2,7 @@
 
 from jaxdist.training import multihost
 from jaxdist.training.advance import make_advance
+from jaxdist.training.divergence import DivergedError
 from jaxdist.training.due import traffic_of
 from jaxdist.training.evaluate import make_evaluate
 from jaxdist.training.faults import LostProcessError, PreemptedError
@@ -16,6 +17,7 @@ from jaxdist.training.step import make_step
 from jaxdist.training.targets import Target
 
 __all__ = [
+    "DivergedError",
     "Loaded",
     "LostProcessError",
     "Point",

@@ -31,13 +31,16 @@ KEPT = 2
 MAY_CHANGE = (
     *("steps", "epochs", "eval_every", "log_every", "checkpoint_every", "tensorboard"),
     *("wandb", "local", "mesh.fsdp", "mesh.tensor", "until", "read_ahead", "read_processes"),
-    "federated.store",
+    *("checkpoint_seconds", "federated.store", "federated.delta"),
     *(f"teacher.{name}" for name in ("coordinator", "teachers", "secret", "patience", "lease")),
     *("teacher.in_flight", "teacher.most"),
 )
 """Keys that may change when a run goes on: its length, what it writes, how it is laid out, where
 teachers are and how they are asked; and where the files of the user's own parts are, the keys that
 end in `.import`."""
+
+LOCATION = re.compile(r"data\.(\w+_)?(path|dir|train|test)|teacher\.path")
+"""Keys that say where data is. `record.check_free` compares the data's fingerprint instead."""
 
 OF_ELASTIC = ("workers", "base_workers", "rescale")
 """Keys that may change besides in an elastic run."""
@@ -54,19 +57,35 @@ class _DamagedError(ValueError):
     """A checkpoint fails one of its own checks."""
 
 
+class _Retention:
+    """Orbax's preservation policy: interim checkpoints never displace the last `KEPT` others."""
+
+    def __init__(self) -> None:
+        self.interim: set[int] = set()
+
+    def should_preserve(self, checkpoints: Sequence[Any], *, context: Any) -> list[bool]:
+        """For each checkpoint, whether it stays on disk."""
+        del context
+        steps = sorted(each.step for each in checkpoints)
+        regular = [step for step in steps if step not in self.interim]
+        kept = {*regular[-KEPT:], *steps[-1:]} if regular else {*steps[-KEPT:]}
+        return [each.step in kept for each in checkpoints]
+
+
 class Checkpoints:
     """The checkpoints of one run, in one directory.
 
     Args:
-        directory: absolute path; it need not exist.
+        directory: where they are; it need not exist.
         run: the run.
         clean: whether what an interrupted save has left may be removed, as by the run itself. Who
             only reads would remove what a living run is just saving.
     """
 
-    def __init__(self, directory: Path, run: Run, *, clean: bool = False):
-        self._directory, self._run, self._clean = directory, run, clean
-        self._saves = Saves(directory, self.latest, self._make_manager)
+    def __init__(self, directory: str | Path, run: Run, *, clean: bool = False):
+        self._directory, self._run, self._clean = Path(directory).absolute(), run, clean
+        self._saves = Saves(self._directory, self.latest, self._make_manager)
+        self._retention = _Retention()
 
     def __enter__(self) -> "Checkpoints":
         return self
@@ -167,6 +186,11 @@ class Checkpoints:
         items = args.Composite(state=args.StandardSave(_items(state)), note=args.JsonSave(note))
         self._saves.start(step, items)
 
+    def save_interim(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
+        """As `save`, but the next save replaces it, and it displaces no other checkpoint."""
+        self._retention.interim.add(step)
+        self.save(state, step, counts)
+
     def check(self) -> None:
         """Looks whether a save in the background has failed, without waiting for it.
 
@@ -198,7 +222,7 @@ class Checkpoints:
     def _make_manager(self, barrier):
         ocp = _orbax()
         options = ocp.CheckpointManagerOptions(
-            max_to_keep=KEPT,
+            preservation_policy=self._retention,
             cleanup_tmp_directories=self._clean,
             async_options=ocp.AsyncOptions(barrier_sync_fn=barrier),
         )
@@ -256,10 +280,10 @@ def _warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
         )
 
 
-def steps_in(directory: Path) -> list[int]:
+def steps_in(directory: str | Path) -> list[int]:
     """The steps of the complete checkpoints in a directory, which need not exist; ascending."""
     with contextlib.suppress(FileNotFoundError):
-        return sorted(int(p.name) for p in directory.iterdir() if p.name.isdigit())
+        return sorted(int(p.name) for p in Path(directory).iterdir() if p.name.isdigit())
     return []
 
 
@@ -267,17 +291,25 @@ def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
     """Checks that a run may go on where one of the configuration `saved` stopped.
 
     Raises:
-        ValueError: if they differ in more than `MAY_CHANGE` and, for an elastic run, `OF_ELASTIC`;
-            it names the keys and both values.
+        ValueError: if they differ in more than `MAY_CHANGE`, `LOCATION` and, for an elastic run,
+            `OF_ELASTIC`; it names the keys and both values.
     """
     old, new = run.completed(saved), run.description
-    if found := differences(old, new, MAY_CHANGE + OF_ELASTIC * run.elastic):
+    if found := differences(old, new, (*MAY_CHANGE, *moved(old, new), *OF_ELASTIC * run.elastic)):
         several = "workers" in old and old["workers"] != new.get("workers")
         hint = ", or base_workers for another number of workers" * (several and not run.elastic)
         raise ValueError(
             f"{where} is of another configuration ({'; '.join(found)}). Nothing was changed; "
             f"use another workdir, or the configuration that it was made with{hint}"
         )
+
+
+def moved(there: Mapping[str, Any], here: Mapping[str, Any]) -> list[str]:
+    """The `LOCATION` keys in which two configurations give different paths."""
+    old, new = _flat(there), _flat(here)
+    is_path = lambda key: all(isinstance(each.get(key), str | None) for each in (old, new))
+    differ = [key for key in sorted(old | new) if old.get(key) != new.get(key)]
+    return [key for key in differ if LOCATION.fullmatch(key) and is_path(key)]
 
 
 def differences(

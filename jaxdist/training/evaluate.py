@@ -50,7 +50,11 @@ def _whole(rows: jax.Array, mean: jax.Array, like: jax.Array) -> jax.Array:
     return mean if at is None else jnp.moveaxis(rows, 0, at + 1).reshape(like.shape)
 
 
-def make_reestimate(run: Run) -> Callable[[dict[str, Any], dict[str, Any]], dict[str, Any]]:
+def _nothing(*_: Any) -> None:
+    pass
+
+
+def make_reestimate(run: Run) -> Callable[..., dict[str, Any]]:
     """Compiles what re-estimates the candidates' BatchNorm statistics.
 
     Args:
@@ -58,7 +62,8 @@ def make_reestimate(run: Run) -> Callable[[dict[str, Any], dict[str, Any]], dict
 
     Returns:
         A function of the candidates' parameters and any statistics `[W, ...]`, by name. It gives
-        those of the first training batches of all workers, the same for each.
+        those of the first training batches of all workers, the same for each. Its optional third
+        argument is called after each batch.
     """
     workers, num, task = run.workers, run.workers.num, run.task
 
@@ -73,11 +78,12 @@ def make_reestimate(run: Run) -> Callable[[dict[str, Any], dict[str, Any]], dict
     refresh = workers.spmd(refresh)
     pool = jax.jit(lambda s: stacked.replicate(_pool(s), num), out_shardings=workers.sharding)
 
-    def reestimate(whole, statistics):
+    def reestimate(whole, statistics, between=_nothing):
         load = Loader(run.dataset.train, run.sampler, run.batch_sharding)
         for i in range(min(REESTIMATE_STEPS, run.sampler.steps_per_epoch)):
             _, statistics = refresh((whole, i), statistics, load(i))
             jax.block_until_ready(statistics)
+            between()
         return pool(statistics)
 
     return reestimate
@@ -155,7 +161,7 @@ def placed(run: Run, shapes: tuple[Any, Any]) -> tuple[Any, Any]:
     return jax.tree.map(whole, shapes[0]), own
 
 
-def make_evaluate(run: Run) -> Callable[[TrainState], dict[str, Any]]:
+def make_evaluate(run: Run) -> Callable[..., dict[str, Any]]:
     """Compiles the evaluation of a run's state.
 
     Each worker evaluates its own parameters, with its own BatchNorm statistics, on the whole test
@@ -168,23 +174,35 @@ def make_evaluate(run: Run) -> Callable[[TrainState], dict[str, Any]]:
     Returns:
         A function of the state that gives "test_<name>" of the mean for each number that the task
         reports, "consensus_distance", and of its headline what each worker has (a list of W, as
-        "worker_accuracies") and, with a centre, what that has ("center_accuracy").
+        "worker_accuracies") and, with a centre, what that has ("center_accuracy"). Its keyword
+        argument `between()` is called between batches, and may raise to end the evaluation;
+        `reestimated(statistics)` receives the candidates' re-estimated statistics, by name.
     """
     workers, num, task = run.workers, run.workers.num, run.task
     prepare, score = programs(run)
     reestimate = make_reestimate(run)
     gather = jax.jit(lambda totals: totals, out_shardings=workers.replicated)
+    cleared = jax.jit(lambda t: jax.tree.map(jnp.zeros_like, t), out_shardings=workers.sharding)
+    first = jax.jit(lambda tree: stacked.worker(tree, 0), out_shardings=workers.replicated)
 
-    def evaluate(state):
+    def evaluate(state: TrainState, *, between=_nothing, reestimated=None):
         own = (state.params, state.model_state)
         (whole, distance), (statistics, totals) = prepare(*own, state.opt_state)
         if run.batch_norm == "reestimate" and state.model_state:
-            statistics = reestimate(whole, statistics)
-        for chunk in _chunks(run):
+            statistics = reestimate(whole, statistics, between)
+            if reestimated is not None:
+                reestimated(first(statistics))
+        sums = jax.tree.map(lambda a: np.zeros(a.shape), totals)
+        for number, chunk in enumerate(_chunks(run)):
+            if number:
+                between()
+                totals = cleared(totals)
             _, totals = score((whole, chunk), own, statistics, totals)
             jax.block_until_ready(totals)  # see "CPU devices" in docs/clusters.md
+            add = lambda so_far, more: so_far + np.asarray(more, np.float64)  # int32 would wrap
+            sums = jax.tree.map(add, sums, gather(totals))
         count = len(run.dataset.test)
-        means = jax.tree.map(lambda a: np.asarray(a, np.float64) / count, gather(totals))
+        means = jax.tree.map(lambda a: a / count, sums)
         headline = task.headline
         of = lambda means: task.report(means, count)[headline.name]
         added = lambda a: functools.reduce(np.add, a)

@@ -25,10 +25,11 @@ class EventsWriter:
         OSError: if the file cannot be written, with its name.
     """
 
-    def __init__(self, directory: Path, step: int = 0):
+    def __init__(self, directory: str | Path, step: int = 0):
         from tensorboardX.proto import event_pb2, summary_pb2
         from tensorboardX.record_writer import RecordWriter
 
+        directory = Path(directory)
         self._event, self._summary = event_pb2.Event, summary_pb2.Summary
         self._path = directory / f"events.out.tfevents.{time.time():.6f}.{platform.node()}"
         with self._naming():

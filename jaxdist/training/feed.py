@@ -1,6 +1,7 @@
 """What a run is fed with, and what comes out of its steps."""
 
 import contextlib
+import dataclasses
 import functools
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -34,6 +35,23 @@ class Progress(NamedTuple):
 
 
 Advance = Callable[[TrainState, int], Progress]
+
+
+@dataclasses.dataclass(frozen=True)
+class Settling:
+    """An `Advance` that keeps work in flight outside the state.
+
+    Attributes:
+        advance: the advance itself.
+        settle: returns the state with that work in it, as a checkpoint needs it.
+    """
+
+    advance: Advance
+    settle: Callable[[TrainState], TrainState]
+
+    def __call__(self, state: TrainState, done: int) -> Progress:
+        """Advances."""
+        return self.advance(state, done)
 
 
 class Feed:

@@ -1,7 +1,9 @@
 """A run that was trained, opened again: its task, and the models that it came to."""
 
 import dataclasses
-from collections.abc import Callable
+import json
+import logging
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -11,12 +13,16 @@ import numpy as np
 from jaxdist import models, stacked
 from jaxdist.checks import local_path
 from jaxdist.tasks import Task
-from jaxdist.training import record
+from jaxdist.training import data_record, record
+from jaxdist.training import statistics as stored_statistics
 from jaxdist.training.checkpoint import Checkpoints, steps_in
 from jaxdist.training.evaluate import candidates, make_reestimate
-from jaxdist.training.portable import Point, Portable, point_name, portable
+from jaxdist.training.inputs import as_batch
+from jaxdist.training.portable import DATASET, Point, Portable, point_name, portable
 from jaxdist.training.run import Run
 from jaxdist.training.state import TrainState
+
+log = logging.getLogger(__name__)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,10 +32,13 @@ class Loaded:
     Attributes:
         run: the run, on the devices that there are.
         train_state: all that the checkpoint holds, of all workers.
+        reestimated: the BatchNorm statistics that the run's last evaluation re-estimated, by name;
+            empty unless it did so at this step.
     """
 
     run: Run
     train_state: TrainState
+    reestimated: Mapping[str, Any] = dataclasses.field(default_factory=dict)
 
     @property
     def step(self) -> int:
@@ -40,6 +49,16 @@ class Loaded:
     def task(self) -> Task:
         """What was learned: its functions take `params, state` of a point, and a batch."""
         return self.run.task
+
+    @property
+    def class_names(self) -> tuple[str, ...]:
+        """The name of each class, by index; empty if the classes have no names."""
+        return self.run.dataset.class_names
+
+    @property
+    def feature_names(self) -> tuple[str, ...]:
+        """The name of each input column of a table, in order; empty if there are none."""
+        return self.run.dataset.feature_names
 
     @property
     def names(self) -> list[str]:
@@ -92,6 +111,16 @@ class Loaded:
         statistics = stacked.mean(state.model_state) if state.model_state else {}
         if self.run.batch_norm != "reestimate" or not state.model_state:
             return Point(params, statistics)
+        if batches is None and self.reestimated:
+            stored = stored_statistics.of_model(self.reestimated, name, statistics)
+            return Point(params, jax.device_put(stored, self.run.workers.replicated))
+        if batches is None and isinstance(self.run.dataset.train, data_record.Absent):
+            log.warning(
+                "BatchNorm statistics cannot be re-estimated for step %d without the training "
+                "data; using the average of the workers' statistics",
+                self.step,
+            )
+            return Point(params, statistics)
         if batches is None:
             run = self.run
             whole = jax.device_put({name: params}, run.workers.replicated)
@@ -106,21 +135,41 @@ class Loaded:
     def predictor(self, which: str | int = "mean") -> Callable[[Any], Any]:
         """The compiled `predict(batch) -> outputs` of one model, in evaluation mode.
 
+        It takes a batch like the data set's, or a bare array of inputs `[B, ...]`, in the units of
+        the training data: it applies the run's normalisation itself.
+
         Raises:
-            ValueError: if there is no such model, or the task has no `predict`.
+            ValueError: if there is no such model, or the task has no `predict`; from the function,
+                if images have another pixel range than the training images.
         """
         if self.task.predict is None:
             raise ValueError("task has no predict: allowed is its measure, of a point")
         point, predict = self.point(which), jax.jit(self.task.predict)
-        return lambda batch: predict(*point, batch)
+        dataset = self.run.dataset
+        example = data_record.example(dataset.test)
+
+        def predictor(given: Any) -> Any:
+            batch = as_batch(given, example, dataset)
+            try:
+                return predict(*point, batch)
+            except IndexError as error:
+                if batch is given:
+                    raise
+                raise ValueError(
+                    f"this task predicts from more than the inputs: pass a batch of "
+                    f"{len(example)} arrays, like those of run.dataset.test"
+                ) from error
+
+        return predictor
 
     def portable(self, which: str | int = "mean", **about: str) -> Portable:
-        """One model as named arrays, with its name and the step in its description.
+        """One model as named arrays, described by its name, the step and the data set's fields.
 
         Raises:
             ValueError: if there is no such model.
         """
         origin = {"which": point_name(which), "step": str(self.step)}
+        origin[DATASET] = json.dumps(data_record.fields(self.run.dataset))
         return portable(self.point(which), **about, **origin)
 
     def _candidates(self) -> dict[str, Any]:
@@ -148,4 +197,6 @@ def load(workdir: str | Path, run: Run, *, step: int | None = None) -> Loaded:
         raise ValueError(f"step={step}: allowed are the checkpoints that are kept, {kept}")
     run = record.continued(workdir, run)
     with Checkpoints(folder, run) as checkpoints:
-        return Loaded(run, checkpoints.restore(step))
+        state = checkpoints.restore(step)
+    stored = stored_statistics.read(folder.parent / record.STATISTICS, int(state.step))
+    return Loaded(run, state, stored)

@@ -15,7 +15,7 @@ import numpy as np
 from jaxdist import stacked
 from jaxdist.data import SlowSource
 from jaxdist.traffic import Traffic
-from jaxdist.training import multihost, record
+from jaxdist.training import multihost, rates, record
 from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.events import EventsWriter
 from jaxdist.training.feed import Progress
@@ -54,6 +54,10 @@ class RunLog:
         note: the `note` of those steps; empty at the start of a run.
         seen: the numbers of steps after which it gets to see the run, ascending.
         waited: the seconds that steps have waited for their batches.
+
+    Attributes:
+        suspect: whether the last line had no consensus distance, as when no worker is finite. All
+            processes see it at the same step, and nothing extra is computed or awaited for it.
     """
 
     def __init__(
@@ -78,6 +82,9 @@ class RunLog:
             if run.tensorboard:
                 self._writers.append(EventsWriter(workdir / record.TENSORBOARD, step))
             self._writers += tracked
+        self._evaluated = last.get("step") == step and run.task.headline.test in last
+        self._rate = None if run.schedule is None else rates.on_host(run.schedule)
+        self.suspect = False
         before = lambda name: max(last.get(name, 0.0), note.get(name, 0.0))
         self._began = time.monotonic() - before("seconds")
         self._watch = Stopwatch(before("train_seconds"))
@@ -145,7 +152,12 @@ class RunLog:
         """
         self._look_over_losses(whole=False)
         losses = plain(np.asarray(self._gather(self._sums)).T)
-        return self.totals(done) | {"losses": losses, "since": self._since}
+        since = {"losses": losses, "since": self._since, "steps": self._run.steps}
+        return self.totals(done) | since | self._learning_rate(done)
+
+    def began_evaluated(self) -> bool:
+        """Whether the metrics had an evaluation at the step it began at; all processes ask."""
+        return bool(multihost.of_main(int(self._evaluated)))
 
     def progress(self, before: int, progress: Progress) -> None:
         """Takes note of steps that are on their way, and waits for those before them."""
@@ -165,6 +177,10 @@ class RunLog:
             self._pending = done, due, looked, observed
         if due:
             self._sums, self._since = self._none, done
+
+    def flush(self) -> None:
+        """Writes all lines so far."""
+        self._write_pending()
 
     @contextlib.contextmanager
     def pause(self) -> Iterator[None]:
@@ -210,6 +226,7 @@ class RunLog:
         if self._pending is None:
             return
         (done, due, looked, observed), self._pending = self._pending, None
+        self.suspect = bool(np.isnan(np.asarray(observed["consensus_distance"])))
         if not self._writers:
             return
         values = by_layer(observed)
@@ -218,14 +235,18 @@ class RunLog:
             self._write(line)
             return
         bad = np.flatnonzero(values.pop("nonfinite_workers")).tolist()
-        rates = self._rates(done)
+        speed = self._rates(done) | self._learning_rate(done)
         self._mark = done, self._watch.seconds, self._waited()
-        line |= {**rates, **values, **self._of_source(), "nonfinite_workers": bad}
+        line |= {**speed, **values, **self._of_source(), "nonfinite_workers": bad}
         self._write(line)
         self._show(line)
         for said in self._run.way.warnings(line, self._before):
             log.warning("%s (noticed at step %d)", said, done)
         self._before = line
+
+    def _learning_rate(self, done: int) -> dict[str, float]:
+        """The schedule's value in the last step that is done."""
+        return {} if self._rate is None else {"learning_rate": self._rate(done - 1)}
 
     def _of_source(self) -> dict[str, float]:
         train = self._run.dataset.train

@@ -1,18 +1,23 @@
 """The training loop: one run, from its start or its last checkpoint to its summary."""
 
 import contextlib
-from collections.abc import Callable
+import dataclasses
+import logging
+import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from jaxdist import formats
-from jaxdist.training import multihost, plots, record, targets
+from jaxdist.training import multihost, plots, rates, record, statistics, targets
 from jaxdist.training.advance import make_advance
+from jaxdist.training.autosave import Autosave, longest_interval
 from jaxdist.training.checkpoint import Checkpoints
+from jaxdist.training.divergence import DivergedError, diverged
 from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.evaluate import evaluated, make_evaluate
 from jaxdist.training.faults import Interrupt, PreemptedError, StopSignal, naming_the_lost
-from jaxdist.training.feed import Advance, Feed
+from jaxdist.training.feed import Advance, Feed, Settling
 from jaxdist.training.log import RunLog
 from jaxdist.training.metrics import write_json
 from jaxdist.training.profile import Profile
@@ -22,9 +27,17 @@ from jaxdist.training.run import Run
 from jaxdist.training.startup import Startup
 from jaxdist.training.state import TrainState, create
 
+logger = logging.getLogger(__name__)
+
 
 def train(
-    run: Run, workdir: str | Path, *, progress: bool = True, profile: bool = False
+    run: Run,
+    workdir: str | Path,
+    *,
+    progress: bool = True,
+    profile: bool = False,
+    allow_changed_data: bool = False,
+    stop_if_diverged: bool = True,
 ) -> dict[str, Any]:
     """Trains, from the last checkpoint in the workdir if there is one.
 
@@ -36,6 +49,9 @@ def train(
         workdir: its folder; all processes must see the same one.
         progress: whether to show how it goes.
         profile: whether to trace some steps, into `profile/` in the workdir.
+        allow_changed_data: whether to resume although the data is not what the run was trained on.
+        stop_if_diverged: False trains to the end although no worker is finite, and returns a
+            summary of NaNs, as studies of failures need. The last finite checkpoint still stays.
 
     Returns:
         The summary: "rule", "workers", "steps", what `make_evaluate` gives at the end (as
@@ -45,9 +61,10 @@ def train(
 
     Raises:
         ValueError: if the workdir cannot be written, is in use by another run, holds what a run of
-            another configuration was trained to or a damaged checkpoint, or if that run is past
-            `run.steps` already; or if the step refuses what it is given, or the run's start does
-            not fit, before a file is written.
+            another configuration or on other data was trained to or a damaged checkpoint, or if
+            that run is past `run.steps` already; or if the step refuses what it is given, or the
+            run's start does not fit, before a file is written.
+        DivergedError: at all processes, if no worker is finite any more. That state is not saved.
         KeyboardInterrupt: after Ctrl-C, at the end of the step that is under way, or while it waits
             for its batch.
         PreemptedError: after SIGTERM at any process, when the state is saved.
@@ -58,7 +75,8 @@ def train(
     with contextlib.ExitStack() as stack:
         interrupt = stack.enter_context(Interrupt())
         run = record.continued(workdir, run)
-        workdir, lock = stack.enter_context(record.claimed(workdir, run))
+        claim = record.claimed(workdir, run, allow_changed_data=allow_changed_data)
+        workdir, lock = stack.enter_context(claim)
         if (summary := record.finished(workdir, run)) is not None:
             return summary
         startup = stack.enter_context(Startup(run))
@@ -67,6 +85,7 @@ def train(
         traffic = traffic_of(run)  # refuses what does not fit, before a file is written
         feed = stack.enter_context(Feed(run, interrupt.look))
         advance = make_advance(run, traffic, feed)  # and this too
+        settle = advance.settle if isinstance(advance, Settling) else lambda state: state
         if run.until is not None:
             targets.check(run.until, evaluated(run), argument="until")
         interrupt.look()
@@ -96,8 +115,11 @@ def train(
             if lock is not None:
                 lock.check()
 
+        parts = advance, settle, log, checkpoints, stop, check
+        loop = _Loop(run, workdir, *parts, stop_if_diverged, state, start)
         with naming_the_lost():
-            done, result = _steps(run, advance, state, start, log, checkpoints, stop, check)
+            result = loop.to_the_end(note)
+        done = loop.done
         summary = {
             "rule": run.rule,
             "workers": run.workers.num,
@@ -111,6 +133,8 @@ def train(
             summary["until"] = str(run.until)
         summary = formats.stamped("summary", summary)
     if main:
+        if loop.statistics:
+            statistics.write(workdir / record.STATISTICS, loop.statistics, done)
         plots.draw(workdir / record.METRICS, workdir / record.PLOTS, run.task.headline)
         write_json(workdir / record.SUMMARY, summary)
     multihost.barrier("the run is finished")
@@ -128,49 +152,136 @@ def _begin(run: Run, checkpoints: Checkpoints) -> tuple[int, TrainState, dict[st
         raise ValueError(
             f"rounds of {run.way.unit} steps, but the workdir's run is at step {start}, within one"
         )
-    return start, state, checkpoints.note()["log"]
+    note = checkpoints.note()
+    if multihost.is_main() and (warning := rates.jump(run, start, note)):
+        logger.warning("%s", warning)
+    return start, state, note["log"]
 
 
-def _steps(
-    run: Run,
-    advance: Advance,
-    state: TrainState,
-    start: int,
-    log: RunLog,
-    checkpoints: Checkpoints,
-    stop: StopSignal,
-    check: Callable[[], None],
-) -> tuple[int, dict[str, Any]]:
-    """Trains from step `start` to the end, and evaluates there; `check` may end it in between.
+@dataclasses.dataclass
+class _Loop:
+    """The steps of one run, with the evaluations and saves between them.
 
-    Returns:
-        The steps that are done, and what the last evaluation measured.
+    Every process takes the same branches here: each decision comes from the step, from a value that
+    all processes hold, or from the main process.
+
+    Attributes:
+        check: raises if the run must end, as after Ctrl-C.
+        settle: completes a state before it is saved, see `Settling`.
+        state: the state after `done` steps.
+        statistics: the BatchNorm statistics that the last evaluation re-estimated, if any.
     """
-    evaluate, revive = make_evaluate(run), make_revive(run)
-    done, result, ends = start, None, start == run.steps
-    if run.until is not None and start and start % run.eval_every == 0:  # it may have ended here
-        result = evaluate(state)
-        ends = ends or run.until.reached(result)
-    while not ends:
-        before = done
-        done, state, *_ = progress = advance(state, done)
-        check()
-        log.progress(before, progress)
-        if run.revive_every and done // run.revive_every > before // run.revive_every:
-            state = revive(state)
-        if passed(before, done, run.eval_every, run.steps):
-            with log.pause():
-                result = evaluate(state)
-                log.evaluation(done, result)
-            ends = done == run.steps or (run.until is not None and run.until.reached(result))
-            check()
-        stopping = stop.requested() and not ends
-        if stopping or ends or passed(before, done, run.checkpoint_every, run.steps):
-            with log.pause():
-                checkpoints.save(state, done, log.note(done))
-        if stopping:
-            checkpoints.wait()
-            raise PreemptedError(done)
-    result = result or evaluate(state)
-    checkpoints.wait()
-    return done, result
+
+    run: Run
+    workdir: Path
+    advance: Advance
+    settle: Callable[[TrainState], TrainState]
+    log: RunLog
+    checkpoints: Checkpoints
+    stop: StopSignal
+    check: Callable[[], None]
+    stop_if_diverged: bool
+    state: TrainState
+    done: int
+    statistics: dict[str, Any] = dataclasses.field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._evaluation = make_evaluate(self.run)
+        self._autosave = Autosave(longest_interval(self.run))
+        self._saved = self._finite = self.done  # the last checkpoint and the last finite one, or 0
+        self._evaluates = False  # whether an evaluation is due at this step
+
+    def to_the_end(self, note: Mapping[str, Any]) -> dict[str, Any]:
+        """Trains from the checkpoint with this note; returns the last evaluation."""
+        run, revive = self.run, make_revive(self.run)
+        result = self._resume(note) if self.done else None
+        while result is None or not self._ends(result):
+            before = self.done
+            self.done, self.state, *_ = progress = self.advance(self.state, before)
+            self.check()
+            self.log.progress(before, progress)
+            if run.revive_every and self.done // run.revive_every > before // run.revive_every:
+                self.state = revive(self.state)
+            self._evaluates = passed(before, self.done, run.eval_every, run.steps)
+            overdue = self._autosave.due(self.done)
+            if passed(before, self.done, run.checkpoint_every, run.steps):
+                self._save()
+            elif overdue:
+                self._save(interim=True)
+            elif self._evaluates or self.log.suspect:
+                self._is_finite()
+            if self.done < run.steps:
+                self._stop_if_asked()
+            result = self._evaluate() if self._evaluates else None
+        self._save()
+        self.checkpoints.wait()
+        return result
+
+    def _resume(self, note: Mapping[str, Any]) -> dict[str, Any] | None:
+        """The evaluation at the checkpoint's step, if it is still due or may end the run."""
+        run, done = self.run, self.done
+        if diverged(self.state):  # saved by jaxdist 0.2.0, or with stop_if_diverged=False
+            self._finite = 0
+            self._is_finite()
+        was_due = note.get("evaluates", run.eval_every > 0 and done % run.eval_every == 0)
+        missing = (was_due or done == run.steps) and not self.log.began_evaluated()
+        if missing or done == run.steps or (was_due and run.until is not None):
+            return self._evaluate(logged=missing)
+        return None
+
+    def _ends(self, result: Mapping[str, Any]) -> bool:
+        until = self.run.until
+        return self.done == self.run.steps or (until is not None and until.reached(result))
+
+    def _evaluate(self, *, logged: bool = True) -> dict[str, Any]:
+        def between() -> None:
+            self.check()
+            self._stop_if_asked()
+
+        with self.log.pause():
+            keep = self.statistics.update
+            result = self._evaluation(self.state, between=between, reestimated=keep)
+            if logged:
+                self.log.evaluation(self.done, result)
+        self.check()
+        if not self._ends(result):
+            self._stop_if_asked()
+        return result
+
+    def _stop_if_asked(self) -> None:
+        if self.stop.requested():
+            self._save()
+            self.checkpoints.wait()
+            raise PreemptedError(self._saved)
+
+    def _save(self, *, interim: bool = False) -> None:
+        """Saves this step unless it is saved; a diverged state only if it is the run's last."""
+        if self._saved == self.done:
+            return
+        self.state = self.settle(self.state)
+        finite = self._is_finite()
+        began = time.monotonic()
+        if finite or self.done == self.run.steps:
+            with self.log.pause():
+                save = self.checkpoints.save_interim if interim else self.checkpoints.save
+                note = self.log.note(self.done) | {"evaluates": self._evaluates}
+                save(self.state, self.done, note)
+            self._saved = self.done
+        if finite:
+            self._finite = self.done
+        self._autosave.saved(took=time.monotonic() - began)
+
+    def _is_finite(self) -> bool:
+        """Whether any worker is finite; if none is, it ends a run that stops for that."""
+        self.log.flush()
+        self.log.suspect = False
+        if not diverged(self.state):
+            return True
+        if not self.stop_if_diverged:
+            return False
+        self.checkpoints.wait()
+        error = DivergedError(self.workdir, self.done, self._finite or None)
+        if multihost.is_main():
+            record.note_divergence(error)
+        multihost.barrier("the run has diverged")
+        raise error

@@ -16,12 +16,13 @@ from jaxdist.files import naming, replaceable, write_atomically
 Line = dict[str, Any]
 
 
-def read(path: Path) -> list[Line]:
+def read(path: str | Path) -> list[Line]:
     """The lines of a metrics file; none if there is no file, without a last line torn off midway.
 
     Raises:
         ValueError: if a line before the last one is no JSON object, or a newer jaxdist wrote it.
     """
+    path = Path(path)
     lines = path.read_text().split("\n") if path.exists() else []
     complete, parsed = lines[:-1], []  # what follows the last newline was never finished
     for number, text in enumerate(complete, 1):
@@ -41,7 +42,7 @@ def check_format(path: Path) -> None:
                 formats.opened("log", json.loads(file.readline()), path)
 
 
-def write_lines(path: Path, lines: Sequence[Line]) -> None:
+def write_lines(path: str | Path, lines: Sequence[Line]) -> None:
     """Replaces a file by these lines; the first one carries the file's format version."""
     lines = [formats.stamped("log", line) for line in lines[:1]] + [*lines[1:]]
     write_atomically(path, "".join(f"{json.dumps(line)}\n" for line in lines))
@@ -63,8 +64,8 @@ class MetricsWriter:
         last: the last line in the file, empty if there is none.
     """
 
-    def __init__(self, path: Path, step: int = 0):
-        path = replaceable(path)  # who reads from a pipe waits for ever
+    def __init__(self, path: str | Path, step: int = 0):
+        path = replaceable(Path(path))  # who reads from a pipe waits for ever
         kept = [line for line in read(path) if _step(path, line) <= step]
         write_lines(path, kept)
         self.last: Line = kept[-1] if kept else {}
@@ -151,6 +152,6 @@ def by_layer(values: Mapping[str, Any]) -> dict[str, np.ndarray]:
     return named
 
 
-def write_json(path: Path, value: Any) -> None:
+def write_json(path: str | Path, value: Any) -> None:
     """Writes a JSON file, indented, of which no reader ever sees a part."""
     write_atomically(path, json.dumps(plain(value), indent=2, allow_nan=False) + "\n")

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
+import numpy as np
 from jax.experimental import multihost_utils
 
 from jaxdist._compat import names as old_names
@@ -165,6 +166,13 @@ def decided_by_main(action: Callable[[], None], within: float) -> None:
         raise ValueError(refusal)
     elif refusal is None:
         raise ValueError(f"process 0 did not say within {within:g} s whether the run may begin")
+
+
+def of_main(number: int) -> int:
+    """The main process's number, at every process; all must call this together."""
+    if jax.process_count() == 1:
+        return number
+    return int(multihost_utils.broadcast_one_to_all(np.int32(number)))
 
 
 def barrier(name: str) -> None:

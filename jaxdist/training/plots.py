@@ -27,7 +27,7 @@ DISTANCES = {
 """Where the consensus distance is logged; the last is drawn only where no other is."""
 
 
-def draw(metrics_file: Path, folder: Path, headline: Headline = ACCURACY) -> list[Path]:
+def draw(metrics_file: str | Path, folder: str | Path, headline: Headline = ACCURACY) -> list[Path]:
     """Draws loss and headline, consensus distance and the rule's weights and leaders, if any.
 
     Args:
@@ -39,7 +39,8 @@ def draw(metrics_file: Path, folder: Path, headline: Headline = ACCURACY) -> lis
         The images.
     """
     lines = metrics.read(metrics_file)
-    folder.mkdir(exist_ok=True)
+    folder = Path(folder)
+    folder.mkdir(parents=True, exist_ok=True)
     plots: dict[str, tuple[int, float, Callable[[Any, Lines], None]]] = {
         f"loss_and_{headline.name}": (2, 2.6, functools.partial(_loss_and_headline, headline)),
         "consensus_distance": (1, 2.6, _consensus_distance),

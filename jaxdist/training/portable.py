@@ -27,6 +27,7 @@ from jaxdist.training.published import HUB, WEIGHTS, fetch, renamed
 from jaxdist.trees import path_name
 
 PARAMS, STATE = "params", "state"
+DATASET = "dataset"
 _ABOUT, _TYPES = "__metadata__", "dtypes"  # the latter: those that NumPy's files do not know
 
 
@@ -49,6 +50,15 @@ class Portable(NamedTuple):
         keys = lambda name: [key.replace("\\/", "/") for key in re.split(r"(?<!\\)/", name)]
         trees = unflatten_dict({tuple(keys(name)): x for name, x in self.leaves.items()})
         return Point(trees.get(PARAMS, {}), trees.get(STATE, {}))
+
+    @property
+    def dataset(self) -> dict[str, Any]:
+        """The fields of the `Dataset` that it was trained on; empty if the file has none.
+
+        Among them are "class_names" and "feature_names". If "mean" is not empty, the model's
+        inputs are `(x / scale - mean) / std`.
+        """
+        return json.loads(self.about.get(DATASET, "{}"))
 
     @property
     def checksum(self) -> str:
@@ -99,7 +109,7 @@ def write(path: str | Path, model: Portable, *, force: bool = False) -> None:
     """Writes a file, whole or not at all.
 
     Args:
-        path: it ends in .npz or .safetensors.
+        path: it ends in .npz or .safetensors. Its folder is created if necessary.
         model: the arrays, and their description.
         force: whether a file that is there may be replaced.
 

@@ -75,7 +75,9 @@ def _lines(title: str, steps: int) -> Show:
 
 
 def _brief(line: Mapping[str, Any]) -> str:
-    rate = line["steps_per_second"]
-    return f"loss {np.mean(line['loss']):.3g}, consensus {line['consensus_distance']:.3g}" + (
-        "" if rate is None else f", {rate:.3g} steps/s"
+    rate, epsilon = line["steps_per_second"], line.get("epsilon")
+    return (
+        f"loss {np.mean(line['loss']):.3g}, consensus {line['consensus_distance']:.3g}"
+        + ("" if rate is None else f", {rate:.3g} steps/s")
+        + ("" if epsilon is None else f", epsilon {epsilon:.4g} at delta {line['delta']:g}")
     )

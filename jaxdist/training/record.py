@@ -7,7 +7,7 @@ import logging
 import platform
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +17,9 @@ from jaxdist import formats
 from jaxdist._version import __version__
 from jaxdist.checks import local_path
 from jaxdist.tasks import ACCURACY, Headline
-from jaxdist.training import metrics, migration, multihost
-from jaxdist.training.checkpoint import check_same, differences, steps_in
+from jaxdist.training import data_record, metrics, migration, multihost
+from jaxdist.training.checkpoint import check_same, differences, moved, steps_in
+from jaxdist.training.divergence import DivergedError
 from jaxdist.training.lock import SILENCE, Lock
 from jaxdist.training.metrics import write_json
 from jaxdist.training.run import Run
@@ -26,13 +27,16 @@ from jaxdist.training.run import Run
 CONFIG, METRICS, SUMMARY = "config.json", "metrics.jsonl", "summary.json"
 CHECKPOINTS, PLOTS, TENSORBOARD = "checkpoints", "plots", "tensorboard"
 PROFILE, WANDB = "profile", "wandb.json"
+DIVERGED, STATISTICS = "diverged.json", "statistics.npz"
 _TRACKED = ("project", "id")
 
 log = logging.getLogger(__name__)
 
 
 @contextlib.contextmanager
-def claimed(workdir: str | Path, run: Run) -> Iterator[tuple[Path, Lock | None]]:
+def claimed(
+    workdir: str | Path, run: Run, *, allow_changed_data: bool = False
+) -> Iterator[tuple[Path, Lock | None]]:
     """Makes sure that the workdir can be written and is of this run alone, until the end of it.
 
     What has neither a checkpoint nor a summary there did not train, and is in nobody's way.
@@ -42,7 +46,7 @@ def claimed(workdir: str | Path, run: Run) -> Iterator[tuple[Path, Lock | None]]
 
     Raises:
         ValueError: at all processes, if it is no local path, cannot be written, another run lives
-            in it, or a run of another configuration has been trained there.
+            in it, or `check_free` refuses it.
     """
     path = local_path("workdir", workdir).absolute()
     with contextlib.ExitStack() as stack:
@@ -58,26 +62,86 @@ def claimed(workdir: str | Path, run: Run) -> Iterator[tuple[Path, Lock | None]]
             except OSError as error:
                 why = error.strerror
                 raise ValueError(f"workdir={str(path)!r} cannot be written: {why}") from None
-            check_free(path, run)
+            if changes := check_free(path, run, allow_changed_data=allow_changed_data):
+                log.warning("%s was trained on other data (%s)", path, "; ".join(changes))
 
         multihost.decided_by_main(claim, within=3 * SILENCE)
         yield path, lock
 
 
-def check_free(path: Path, run: Run) -> None:
+def check_free(path: str | Path, run: Run, *, allow_changed_data: bool = False) -> list[str]:
     """Makes sure that a folder, which need not exist, is of no other run; changes nothing.
 
+    Returns:
+        How the data has changed, if that is allowed.
+
     Raises:
-        ValueError: if a run of another configuration has been trained there, or the run writes to
-            another project of Weights & Biases, or a newer jaxdist wrote one of its files.
+        ValueError: if a run of another configuration or on other data has been trained there, a
+            finished run would be overwritten, the run writes to another project of Weights &
+            Biases, or a newer jaxdist wrote one of its files.
     """
+    path, changes = Path(path), []
     if (config := _trained_config(path)) is not None:
         run = run if run.resumed is None else run.resumed(run, config)
         check_same(config, run, f"workdir {str(path)!r}")
         _check_tracked(path, run)
+        changes = _changed_data(path, run, config)
+        if changes and not allow_changed_data:
+            raise ValueError(
+                f"workdir {str(path)!r} was trained on other data ({'; '.join(changes)}). Nothing "
+                f"was changed. Restore the data, use another workdir, or pass --allow_changed_data "
+                f"(allow_changed_data=True in Python) to resume on the present data"
+            )
+        _check_extensible(path, run)
     metrics.check_format(path / METRICS)
     formats.check_file("summary", path / SUMMARY)
+    formats.check_file("diverged", path / DIVERGED)
     formats.check_file("wandb", path / WANDB)
+    return changes
+
+
+def _changed_data(path: Path, run: Run, config: Mapping[str, Any]) -> list[str]:
+    """How the run's data differs from the data that was trained on in a folder."""
+    if (before := recorded_data(path)) is None:
+        keys = moved(run.completed(config), run.description)
+        return [f"{key} has changed, and the run has no fingerprint to compare" for key in keys]
+    return data_record.differences(before, _describe_data(run, before))
+
+
+def _describe_data(run: Run, like: data_record.Record | None = None) -> dict[str, Any]:
+    """The run's `data_record`, with the sizes of its shards and a hash of its soft labels."""
+    dataset = run.unwrapped(run.dataset)
+    shards = getattr(run.way, "parts", run.shards)  # a federated run's are its clients'
+    described = data_record.describe(dataset, like) | {"shards": [len(each) for each in shards]}
+    soft = data_record.soft_labels(run.dataset.train, dataset.train)
+    return described | ({} if soft is None else {"soft_labels": soft})
+
+
+def recorded_data(workdir: str | Path) -> dict[str, Any] | None:
+    """What a run has recorded of its data set; None for a run of jaxdist 0.1.0 or 0.2.0.
+
+    Raises:
+        ValueError: if the record is damaged.
+    """
+    path = Path(workdir) / CONFIG
+    content = read_config(path)
+    if not isinstance(content, dict) or (recorded := content.get("dataset")) is None:
+        return None
+    if not data_record.is_record(recorded):
+        raise ValueError(f"{path} has a damaged 'dataset' entry; nothing was changed")
+    return recorded
+
+
+def _check_extensible(path: Path, run: Run) -> None:
+    """A finished run without checkpoints would be trained again from step 0, over its results."""
+    summary = read_json(path / SUMMARY, "summary")
+    is_run = isinstance(summary, dict) and "steps" in summary
+    if is_run and finished(path, run) is None and not steps_in(path / CHECKPOINTS):
+        raise ValueError(
+            f"workdir {str(path)!r} holds a finished run of {summary['steps']} steps, but no "
+            f"checkpoint from which to continue to {run.steps}. Nothing was changed; use another "
+            f"workdir"
+        )
 
 
 def continued(workdir: str | Path, run: Run) -> Run:
@@ -98,7 +162,7 @@ def continued(workdir: str | Path, run: Run) -> Run:
     resumed = run.resumed(run, config)
     if resumed is not run and multihost.is_main():
         log.warning(
-            "%s keeps the settings it began with, the defaults of jaxdist 0.1.0: %s",
+            "%s keeps the settings it began with, the defaults of an earlier jaxdist: %s",
             path,
             "; ".join(differences(resumed.description, run.description)),
         )
@@ -128,7 +192,10 @@ def _check_tracked(path: Path, run: Run) -> None:
 
 
 def begin(workdir: Path, run: Run, start: int) -> None:
-    """Writes `config.json`; at the start of a run, curves of one that never trained are removed."""
+    """Writes `config.json`, and removes the files that say how an earlier attempt ended.
+
+    At step 0 it also removes the curves of a run that never saved.
+    """
     if start == 0:
         for events in (workdir / TENSORBOARD).glob("events.out.tfevents.*"):
             events.unlink()
@@ -137,11 +204,43 @@ def begin(workdir: Path, run: Run, start: int) -> None:
     if run.start is not None:  # when it goes on nothing is read again
         before = (read_json(workdir / CONFIG) or {}).get("start")
         described["start"] = run.start.about if start == 0 else before
+    described["dataset"] = _describe_data(run)
+    for name in (SUMMARY, DIVERGED, STATISTICS):
+        if (workdir / name).is_file():
+            (workdir / name).unlink()
     write_json(workdir / CONFIG, formats.stamped("config", described))
 
 
-def finished(workdir: Path, run: Run) -> dict[str, Any] | None:
+def note_divergence(error: DivergedError) -> None:
+    """Writes `diverged.json`, which sweeps and reports read."""
+    content = {"step": error.step, "checkpoint": error.checkpoint}
+    write_json(error.workdir / DIVERGED, formats.stamped("diverged", content))
+
+
+def divergence(workdir: str | Path) -> DivergedError | None:
+    """How the run in a folder diverged; None if it has not.
+
+    A run that was trained to its end regardless, as by jaxdist 0.2.0, is recognised by its summary.
+    """
+    workdir = Path(workdir)
+    if isinstance(noted := read_json(workdir / DIVERGED, "diverged"), dict):
+        return DivergedError(workdir, noted["step"], noted["checkpoint"])
+    summary = read_json(workdir / SUMMARY, "summary")
+    names = "consensus_distance", "test_loss"
+    if isinstance(summary, dict) and all(summary.get(name, 0) is None for name in names):
+        return DivergedError(workdir, summary["steps"], None)
+    return None
+
+
+def began_as(workdir: Path, run: Run) -> bool:
+    """Whether the last attempt in a folder had exactly this configuration and data."""
+    config = (read_config(workdir / CONFIG) or {}).get("config")
+    return config == run.description and not _changed_data(workdir, run, config)
+
+
+def finished(workdir: str | Path, run: Run) -> dict[str, Any] | None:
     """The summary of this very run if it is in the workdir already, else None."""
+    workdir = Path(workdir)
     summary = read_json(workdir / SUMMARY)
     formats.opened("summary", summary, workdir / SUMMARY)
     if not isinstance(summary, dict):
@@ -170,15 +269,15 @@ def describe(run: Run) -> dict[str, Any]:
     }
 
 
-def headline(workdir: Path) -> Headline:
+def headline(workdir: str | Path) -> Headline:
     """What the models of a workdir's run are compared by: accuracy if it is not recorded."""
-    there = (read_config(workdir / CONFIG) or {}).get("headline")
+    there = (read_config(Path(workdir) / CONFIG) or {}).get("headline")
     return ACCURACY if there is None else Headline(**there)
 
 
-def read_config(path: Path) -> Any:
+def read_config(path: str | Path) -> Any:
     """The content of a run's `config.json` in the current format; None if there is no file."""
-    return current_config(read_json(path), path)
+    return current_config(read_json(path), Path(path))
 
 
 def current_config(content: Any, path: Path) -> Any:
@@ -195,7 +294,7 @@ def current_config(content: Any, path: Path) -> Any:
     return content
 
 
-def read_json(path: Path, kind: str | None = None) -> Any:
+def read_json(path: str | Path, kind: str | None = None) -> Any:
     """The content of a JSON file; None if there is no file.
 
     Args:
@@ -206,7 +305,7 @@ def read_json(path: Path, kind: str | None = None) -> Any:
         ValueError: if it is not JSON, or a newer jaxdist wrote it.
     """
     try:
-        content = json.loads(path.read_text())
+        content = json.loads(Path(path).read_text())
     except FileNotFoundError:
         return None
     except ValueError as error:

@@ -13,7 +13,7 @@ from jax.sharding import NamedSharding
 from jax.sharding import PartitionSpec as P
 
 from jaxdist._compat import run as old_run
-from jaxdist.checks import check_integer
+from jaxdist.checks import check_integer, check_least
 from jaxdist.data import Dataset, Sampler, SlowSource, UniformSampler
 from jaxdist.data.ahead import check_grain
 from jaxdist.flatness import Oracle
@@ -63,6 +63,8 @@ class Run:
         eval_every: steps between evaluations; 0 for the end only.
         log_every: steps between lines of metrics.
         checkpoint_every: steps between checkpoints; 0 for the end only.
+        checkpoint_seconds: the most seconds between checkpoints, see `autosave.Autosave`; 0 for no
+            limit. None means 300, or no limit if `checkpoint_every` is 0.
         revive_every: steps between looks for workers that are not finite, which then start again
             from the others; 0 for never.
         virtual_seconds: when each unit of the way (a step, or a round of unequal steps) is done on
@@ -75,6 +77,10 @@ class Run:
             ahead of the step that needs them.
         read_processes: processes that read and decode them, by grain; 0: threads of this one.
         elastic: whether it may go on from a checkpoint of another number of workers.
+        schedule: the learning rate that `tx` applies at each step, for the metrics; None if it is
+            unknown.
+        unwrapped: `unwrapped(dataset)` is the data set as it was read, without the label noise,
+            attack or teacher of the run. The run's fingerprint is taken from that.
         description: the configuration as plain JSON types; a checkpoint resumes only under an
             equal one, but for what `checkpoint.MAY_CHANGE` names.
         completed: `completed(description)`, that of a run which began with an earlier version as
@@ -107,6 +113,7 @@ class Run:
     eval_every: int = 100
     log_every: int = 10
     checkpoint_every: int = 500
+    checkpoint_seconds: float | None = None
     revive_every: int = 0
     virtual_seconds: np.ndarray | None = None
     until: Target | None = None
@@ -116,6 +123,8 @@ class Run:
     read_ahead: int = 2
     read_processes: int = 0
     elastic: bool = False
+    schedule: optax.Schedule | None = None
+    unwrapped: Callable[[Dataset], Dataset] = lambda dataset: dataset
     description: dict[str, Any] = dataclasses.field(default_factory=dict)
     completed: Callable[[Mapping[str, Any]], Mapping[str, Any]] = dict
     resumed: Callable[["Run", Mapping[str, Any]], "Run"] | None = None
@@ -128,6 +137,13 @@ class Run:
             check_integer(name, getattr(self, name), low)
         check_microbatches(self.batch_size, self.microbatches)
         check_grain("read_processes", self.read_processes)
+        if self.checkpoint_seconds is not None:
+            check_least("checkpoint_seconds", self.checkpoint_seconds)
+        if self.checkpoint_seconds and not self.way.saves_anywhere:
+            raise ValueError(
+                f"checkpoint_seconds={self.checkpoint_seconds} is unsupported in this execution "
+                f"mode, which saves only every checkpoint_every steps"
+            )
         if self.probe_period is not None:
             check_integer("probe_period", self.probe_period, 1)
         for name, allowed in {"local": LOCAL, "batch_norm": BATCH_NORM}.items():

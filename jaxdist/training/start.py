@@ -6,7 +6,7 @@ from typing import Any
 import jax.numpy as jnp
 import numpy as np
 
-from jaxdist.training.portable import Portable, flatten
+from jaxdist.training.portable import DATASET, Portable, flatten
 
 MOST = 20
 """Leaves that an error lists of each kind of mismatch."""
@@ -81,7 +81,7 @@ class Start:
                 f"start{where} does not fit the model: {'; '.join(faults)}. Nothing was trained"
             )
         self.about = {
-            **source.about,
+            **{name: text for name, text in source.about.items() if name != DATASET},
             "sha256": source.checksum,
             "leaves": f"{len(wanted)} of {len(flatten(model))}",
         }

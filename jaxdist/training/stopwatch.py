@@ -47,7 +47,10 @@ class Stopwatch:
 
     @contextlib.contextmanager
     def pause(self) -> Iterator[None]:
-        """What is done inside is no training."""
+        """What is done inside is no training. A pause within a pause changes nothing."""
+        if self._paused is not None:
+            yield
+            return
         self._paused = time.monotonic()
         yield
         start, self._paused = self._paused, None

@@ -34,6 +34,11 @@ class Way(abc.ABC):
         """The most steps of one advance."""
         return self.unit
 
+    @property
+    def saves_anywhere(self) -> bool:
+        """Whether training may continue after a save that `checkpoint_every` did not schedule."""
+        return True
+
     def check(self, run: "Run") -> None:  # noqa: B027, most ways ask for nothing
         """Raises a ValueError if a run cannot advance so, whatever its rule."""
 

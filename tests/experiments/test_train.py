@@ -537,10 +537,9 @@ def test_a_run_that_diverged_can_be_reported_and_compared(tmp_path, capsys):
     comparison.write(tmp_path, ["a"], [0])
     said = capsys.readouterr().out
     assert re.search(r"test loss +nan", said)
-    assert "| a | 10% | 10% | 10% | nan |" in said
-    assert "at the centre" not in said
+    assert "| a | diverged (1 of 1 seeds) |" in said
     found = json.loads((tmp_path / "comparison.json").read_text())
-    assert found["a"]["consensus_distance"]["mean"] is None
+    assert (found["a"]["seeds"], found["a"]["diverged"]) == ([], [0])
 
 
 def test_table_has_the_columns_that_some_run_has():

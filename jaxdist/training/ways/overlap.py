@@ -11,7 +11,7 @@ from jax.sharding import NamedSharding
 from jaxdist import rules
 from jaxdist.traffic import Traffic
 from jaxdist.training.due import passed, traffic_of
-from jaxdist.training.feed import Advance, Feed, Progress
+from jaxdist.training.feed import Advance, Feed, Progress, Settling
 from jaxdist.training.run import Run
 from jaxdist.training.step import Step, make_step
 from jaxdist.training.way import Way
@@ -96,7 +96,7 @@ def _make_overlap(run: Run, others: Workers, feed: Feed) -> Advance:
             metrics |= rules.metrics(state.opt_state)  # what has landed with it
         return Progress(done + 1, state, metrics, [metrics["loss"]])
 
-    return advance
+    return Settling(advance, land)
 
 
 def _make_launch(run: Run, others: Workers) -> Callable:
