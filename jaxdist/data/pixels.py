@@ -34,12 +34,15 @@ def pixel_range(dataset: Dataset) -> tuple[float, float]:
         (-1.0, 1.0)
     """
     source, scale = dataset.train, float(dataset.scale)
-    images = lambda indices: np.asarray(jax.tree.leaves(source[indices])[0])
-    is_bytes = images(np.zeros(1, np.int64)).dtype == np.uint8
+    images = lambda batch: np.asarray(jax.tree.leaves(batch)[0])
+    # A source that is slow, or whose files are gone, keeps an example of its types.
+    kept = getattr(source, "example", None)
+    example = kept if isinstance(kept, tuple) else source[np.zeros(1, np.int64)]
+    is_bytes = images(example).dtype == np.uint8
     if is_bytes and scale == 255:
         return 0.0, 255.0
     indices = np.linspace(0, len(source) - 1, min(len(source), SAMPLE)).round().astype(np.int64)
-    chunks = (images(indices[at : at + _CHUNK]) for at in range(0, len(indices), _CHUNK))
+    chunks = (images(source[indices[at : at + _CHUNK]]) for at in range(0, len(indices), _CHUNK))
     ends = np.array([(x.min(), x.max()) for x in chunks], np.float64)
     low, high = float(ends.min()), float(ends.max())
     if not np.isfinite(ends).all():

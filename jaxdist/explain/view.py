@@ -6,8 +6,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from jaxdist.data import normalize
-from jaxdist.data.pixels import pixel_range
+from jaxdist.data import normalize, pixels
 from jaxdist.losses.output_regularized import check_labels, check_range
 from jaxdist.models import Model
 
@@ -58,7 +57,9 @@ def view(
     return _of_model(model, params, state, inputs)
 
 
-def view_of(loaded: Any, which: str | int = "mean") -> View:
+def view_of(
+    loaded: Any, which: str | int = "mean", *, pixel_range: tuple[float, float] | None = None
+) -> View:
     """One model of a trained image classifier, as a function of images with pixels in [0, 1].
 
     The view rescales these to the range that the run was trained on (`Task.pixel_range`), and
@@ -67,6 +68,8 @@ def view_of(loaded: Any, which: str | int = "mean") -> View:
     Args:
         loaded: the result of `jaxdist.load(workdir)`.
         which: "mean", "center", or a worker's number.
+        pixel_range: black and white in the training images, in place of the task's range. A run
+            on float images needs it if its training data is gone.
 
     Raises:
         ValueError: if the run has no such model, its inputs are not images, or its task has
@@ -80,7 +83,9 @@ def view_of(loaded: Any, which: str | int = "mean") -> View:
     if task.predict is None and task.model is None:
         raise ValueError("the task has neither predict nor model; a view needs one of them")
     params, state = loaded.point(which)
-    low, high = pixel_range(dataset) if task.pixel_range is None else task.pixel_range()
+    if pixel_range is None:
+        pixel_range = task.pixel_range() if task.pixel_range else pixels.pixel_range(dataset)
+    low, high = pixel_range
     stored = lambda x: low + (high - low) * x
     predict = lambda x: task.predict(params, state, (stored(x), jnp.zeros(len(x), jnp.int32)))
     if task.model is None:

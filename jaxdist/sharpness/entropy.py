@@ -17,7 +17,7 @@ from jaxdist.sharpness.sampling import (
     normal,
     samples,
 )
-from jaxdist.sharpness.whole import Balanced, Whole, compute, need_problem
+from jaxdist.sharpness.whole import Balanced, Whole, compute, compute_at_any_loss, need_problem
 
 
 def shannon_entropy(
@@ -56,7 +56,7 @@ def shannon_entropy(
     Reference: Bisla, Wang, Choromanska, Low-pass filtering SGD, AISTATS 2022, released code (READ).
     """
     need_problem(loss, "shannon_entropy")
-    return compute(_shannon_entropy, loss, params, None, data, balanced, of_loss=False)
+    return compute_at_any_loss(_shannon_entropy, loss, params, None, data, balanced)
 
 
 def local_entropy(

@@ -102,8 +102,6 @@ def compute(
     key: jax.Array | None,
     data: Data,
     balanced: Balanced = False,
-    *,
-    of_loss: bool = True,
     **options: Any,
 ) -> Any:
     """Checks what all measures are given, and runs `measure(whole, key, **options)` compiled.
@@ -122,7 +120,6 @@ def compute(
         data: a stack of batches `[N, B, ...]`, or a list of these.
         balanced: True measures in balanced coordinates (`balance`); a function is used in place
             of `balance_scales`.
-        of_loss: whether the measure depends on the loss, and not on the outputs alone.
         **options: further arguments of `measure`. A tree named `initial` has parameters, which are
             balanced like `params`.
 
@@ -130,16 +127,29 @@ def compute(
         ValueError: if the parameters are not finite floating-point numbers or the data has no
             batches.
     """
+    found = compute_at_any_loss(measure, loss, params, key, data, balanced, **options)
+    if not isinstance(found, Measured):
+        return found
+    finite = _has_finite_loss(_traceable(loss), params, data)
+    return jax.tree.map(lambda value: jnp.where(finite, value, jnp.nan), found)
+
+
+def compute_at_any_loss(
+    measure: Callable[..., Any],
+    loss: Callable,
+    params: Params,
+    key: jax.Array | None,
+    data: Data,
+    balanced: Balanced = False,
+    **options: Any,
+) -> Any:
+    """`compute` for a measure of the outputs alone, which stands even if the loss is not finite."""
     check_finite("params", params)
     _stacks(data)
-    loss = loss if isinstance(loss, Problem) else _Plain(loss)
+    loss = _traceable(loss)
     static = {k: v for k, v in options.items() if isinstance(v, int | str) or callable(v)}
     dynamic = {k: v for k, v in options.items() if k not in static}
-    found = _compiled(measure, tuple(static.items()), balanced, loss, params, key, data, dynamic)
-    if not of_loss or not isinstance(found, Measured):
-        return found
-    finite = _has_finite_loss(loss, params, data)
-    return jax.tree.map(lambda value: jnp.where(finite, value, jnp.nan), found)
+    return _compiled(measure, tuple(static.items()), balanced, loss, params, key, data, dynamic)
 
 
 def check_finite(name: str, params: Params) -> None:
@@ -192,6 +202,10 @@ class _Plain:
 
     def __call__(self, params, batch):
         return self.fn(params, batch)
+
+
+def _traceable(loss: Callable) -> Callable:
+    return loss if isinstance(loss, Problem) else _Plain(loss)
 
 
 def _rescaled(loss: Callable, scales: Params) -> Callable:

@@ -51,7 +51,9 @@ def regression(
     @functools.cache
     def origin() -> np.ndarray:
         """One test target. In float32, the variance of targets far from 0 is lost to rounding."""
-        return np.asarray(dataset.test[np.zeros(1, np.int64)][1]).reshape(1, -1)
+        kept = getattr(dataset.test, "example", None)  # of a source whose files are gone
+        example = kept if isinstance(kept, tuple) else dataset.test[np.zeros(1, np.int64)]
+        return np.asarray(example[1]).reshape(1, -1)
 
     def measure(outputs, y):
         y = _like(y, outputs).reshape(len(outputs), -1)

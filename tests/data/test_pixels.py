@@ -1,5 +1,7 @@
 """The range of pixel values that attacks and saliency maps assume."""
 
+import types
+
 import numpy as np
 import pytest
 
@@ -37,3 +39,8 @@ def test_the_range(pixels, described, expected):
 def test_nan_pixels_have_no_range():
     with pytest.raises(ValueError, match="must be finite"):
         pixel_range(dataset(0, np.nan, np.float32))
+
+
+def test_the_range_of_bytes_needs_no_examples():
+    gone = types.SimpleNamespace(example=(np.zeros((1, 1, 2, 1), np.uint8), np.zeros(1, int)))
+    assert pixel_range(Dataset(gone, gone, (1, 2, 1), 2)) == (0, 255)

@@ -69,5 +69,6 @@ def test_the_view_of_a_run_takes_pixels_in_the_unit_interval():
     unit, view = (x + 1) / 4, explain.view_of(loaded, 3)
     assert view.scores(unit).tolist() == [[-3, 3]]
     assert view.stages(unit)[0].ravel().tolist() == [-1, 1]
+    assert explain.view_of(loaded, 1, pixel_range=(1, 5)).scores(unit).tolist() == [[0, 2]]
     loaded.task = task._replace(predict=lambda params, state, batch: batch[0].reshape(1, 2))
     assert explain.view_of(loaded).scores(unit).tolist() == [[-1, 3]]
