@@ -38,7 +38,7 @@ def is_text(table: Table, name: str) -> bool:
     column = table[name]
     if isinstance(column, np.ndarray) or not _is_string(column):
         return False
-    if _has_digits(column[:1]):
+    if re.match(r"\s*[-+.]?\d", _first_cell(table, name)):
         return False
     values = pc.unique(_cells(table, name)).drop_null()
     return len(values) > 0 and not _has_digits(values)
@@ -100,7 +100,7 @@ def has_pixels(table: Table, name: str) -> bool:
     column = table[name]
     if isinstance(column, np.ndarray) or not _is_string(column):
         return False
-    return bool(re.match(r"\s*(\d+ +){8}\d", column[0].as_py() or ""))
+    return bool(re.match(r"\s*(\d+ +){8}\d", _first_cell(table, name)))
 
 
 def categories(
@@ -136,8 +136,8 @@ def categories(
         for value, row in zip(values, np.unique(codes, return_index=True)[1], strict=True):
             if "\n" in value:
                 table.refuse(name, row, f"a stray quote may have joined several rows; {advice}")
-            if value == name and table.lines is not None and len(values) > 2:
-                table.refuse(name, row, f"this looks like a repeated header; {advice}")
+            if value == name and _repeats_header(table, row):
+                table.refuse(name, row, "the row repeats the header; delete it")
             if value:
                 other, where, at = seen.setdefault(_likeness(value), (value, table, row))
                 if other != value:
@@ -192,6 +192,16 @@ def _is_string(column: pa.ChunkedArray) -> bool:
 def _is_numeric(kind: pa.DataType) -> bool:
     tests = pa.types.is_integer, pa.types.is_floating, pa.types.is_boolean, pa.types.is_decimal
     return any(test(kind) for test in tests)
+
+
+def _first_cell(table: Table, name: str) -> str:
+    return _text(table, name)[0].as_py() or ""
+
+
+def _repeats_header(table: Table, row: int) -> bool:
+    pairs = zip(table.names, table.columns, strict=True)
+    cells = ((name, str(column[int(row)]).strip("\ufeff ")) for name, column in pairs)
+    return all(cell == name for name, cell in cells if cell)
 
 
 def _has_digits(values: pa.ChunkedArray) -> bool:

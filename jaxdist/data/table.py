@@ -64,8 +64,8 @@ def table(
         metadata: columns that are not features but can define clients; see `read_column`.
         missing: whether a missing value is an error, or its row is dropped with a warning.
         test: a second table with the test examples; None splits `path`.
-        split: name of a column that assigns rows to training or testing. A table of pixels uses
-            its "Usage" column by default.
+        split: name of a column that assigns rows to training or testing. A table with the
+            columns "pixels" and "Usage" is split by "Usage" by default.
         split_values: the values of `split` for training and for testing; () recognises common ones
             such as "train" and "test".
         test_fraction: fraction of each class held out at random, without `test` or `split`.
@@ -111,16 +111,18 @@ def table(
         return [first.find(name) for name in ([given] if isinstance(given, str) else given)]
 
     label, one_hot, as_written = first.find(label), found(categorical), found(verbatim)
-    is_pixels = any(cells.has_pixels(first, name) for name in first.names[:10])
-    if is_pixels and test is None and split is None and "Usage" in first:
+    if test is None and split is None and "pixels" in first and "Usage" in first:
         split = "Usage"
     if len(split_values) not in ((0,) if split is None else (0, 2)):
         raise ValueError(f"split_values={split_values}: expected two values of the column `split`")
     taken = {label, *found(exclude), *found(split or ())}
     inputs = found(features) or table_examples.other_columns(first, {*taken, *found(metadata)})
-    if not inputs or taken & {*inputs} or len({*inputs}) < len(inputs):
-        for name in inputs:
-            first.find(name)
+    if not features and len(inputs) > 1 and "pixels" in first and cells.has_pixels(first, "pixels"):
+        raise ValueError(
+            f"{first.file} has other columns beside its pixels; set features=('pixels',) to read "
+            f"the images, or list every input column in `features`"
+        )
+    if not inputs or taken & {*inputs} or len({*found(inputs)}) < len(inputs):
         raise ValueError(
             f"{first.file}: the features are {inputs}; expected one or more columns, each named "
             f"once and none of them the label, the split or excluded"
@@ -139,7 +141,9 @@ def table(
         target = table_examples.numbers(tables, label)
     else:
         target = table_examples.classes(tables, label, verbatim=label in as_written)
-    beside, marker = [*map(text, found(metadata))], [*map(text, found(split or ()))]
+    kept_as = [metadata] if isinstance(metadata, str) else metadata
+    beside = [text(first.find(name))._replace(name=name) for name in kept_as]
+    marker = [*map(text, found(split or ()))]
     every = [target, *blocks, *beside, *marker]
     kept = table_examples.complete(tables, every, drop=missing == "drop")
     try:
@@ -162,7 +166,7 @@ def table(
         if not learnable.all():
             where, row = table_examples.locate(tables, rows[1][learnable.argmin()])
             where.refuse(label, row, "no training row has this class")
-    if is_pixels and not shape and len(blocks) == 1 and cells.has_pixels(first, inputs[0]):
+    if not shape and len(blocks) == 1 and cells.has_pixels(first, inputs[0]):
         shape = (math.isqrt(blocks[0].values.shape[1]),) * 2
     try:
         dataset = _dataset(blocks, target, rows, shape)

@@ -6,7 +6,7 @@ import unicodedata
 import zipfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -24,7 +24,7 @@ TEXT_OVERHEAD = 4
 
 _TOTALS = ("total", "totals", "grand total", "sum", "summe", "gesamt")
 
-Column = pa.ChunkedArray | np.ndarray
+Column: TypeAlias = pa.ChunkedArray | np.ndarray
 
 
 @dataclasses.dataclass(eq=False)
@@ -79,12 +79,12 @@ class Table:
         """Where a row is, as "FILE:LINE" or "FILE, row INDEX"."""
         return f"{self.file}, row {row}" if self.lines is None else f"{self.file}:{self.lines[row]}"
 
-    def refuse(self, name: str, row: int, cause: str) -> NoReturn:
+    def refuse(self, name: str, row: int | np.integer, cause: str) -> NoReturn:
         """Raises the ValueError for a cell: its file, line, column and value, and the cause."""
         cell = self[name][int(row)]
         text = str(cell.as_py() if isinstance(cell, pa.Scalar) else cell)
         shown = text if len(text) <= 60 else f"{text[:57]}..."
-        raise ValueError(f"{self.place(row)}: {name}={shown!r}: {cause}")
+        raise ValueError(f"{self.place(int(row))}: {name}={shown!r}: {cause}")
 
     def _position(self, name: str) -> int:
         found = self._positions.get(delimited.folded(name), [])

@@ -67,7 +67,7 @@ def test_a_test_file_is_matched_by_column_name(tmp_path):
 
 
 def test_columns_are_selected(tmp_path, caplog):
-    columns = {"": range(30), "a": X[:, 0], "zip": [7, 10] * 15, "site": [*"pqr"] * 10, "y": Y}
+    columns = {"": range(30), "a": X[:, 0], "zip": [7, 10] * 15, "Site": [*"pqr"] * 10, "y": Y}
     file = write(tmp_path / "t.csv", **columns)
     dataset = table(path=file, label="y", categorical=("zip",), metadata=("site",))
     assert dataset.feature_names == ("a", "zip=7", "zip=10")
@@ -146,10 +146,15 @@ def test_it_is_a_component_that_takes_label_noise_and_skew(file):
         ({"y": X[:, 0]}, {}, "the labels are not whole numbers; set regression=True"),
         ({"y": range(30)}, {}, "label 'y' has 30 distinct values in 30 rows"),
         ({"y": [*Y[:29], "x"]}, {}, "t.csv:31: y='x': all other labels are numbers"),
-        ({"y": [*"ab" * 14, "y", "a"]}, {}, "t.csv:30: y='y': this looks like a repeated header"),
+        (
+            {"a": [*"pq" * 14, "a", "p"], "y": [*"uv" * 14, "y", "u"]},
+            {},
+            "30: a='a': the row repeats",
+        ),
         ({"b": [f"id{i}" for i in range(30)]}, {}, "column 'b' has 30 distinct texts"),
         ({"b": ["$5", "$6"] * 15}, {}, "t.csv:2: b='$5': expected a number"),
         ({"b": ["low", *range(29)]}, {}, "t.csv:2: b='low': expected a number"),
+        ({"pixels": ["1 2 3 4 5 6 7 8 9"] * 30}, {}, "set features=('pixels',)"),
         ({"": range(30)}, {}, "'Unnamed: 2' has values but no name"),
         ({}, {"features": ("a", "y")}, "none of them the label"),
         ({}, {"exclude": ("b",)}, "has no column 'b'; found a, y"),
