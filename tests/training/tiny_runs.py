@@ -119,6 +119,7 @@ def tiny_run(
         "seed": 3,
         "eval_every": 0,
         "checkpoint_every": 0,
+        "checkpoint_seconds": 0,
         "log_every": 1,
         "shards": shards.iid(dataset.train, num, 0),
         "description": {"rule": {"factory": rule, **hyper}, "workers": num},
