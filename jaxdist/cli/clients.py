@@ -104,10 +104,17 @@ def _write(path: Path, counts: "np.ndarray", names: list[str]) -> Path:
 
     table = io.StringIO()
     lines = csv.writer(table, lineterminator="\n")
-    lines.writerow(["client", "examples", *names])
+    lines.writerow(["client", "examples", *map(_as_text, names)])
     lines.writerows([i, sum(row), *row] for i, row in enumerate(counts.tolist()))
-    write_atomically(path, table.getvalue())
+    text = table.getvalue()
+    write_atomically(path, text.encode("ascii" if text.isascii() else "utf-8-sig"))  # for Excel
     return path
+
+
+def _as_text(name: str) -> str:
+    """A name that a spreadsheet does not run as a formula; negative numbers stay as they are."""
+    formula = re.match(r"\s*[-=+@]|[\t\r]", name) and not re.fullmatch(r"-\d+", name)
+    return f"'{name}" if formula else name
 
 
 def _check_used(asked: Sequence[flags.Given], of_config: Collection[str], out: str | None) -> None:

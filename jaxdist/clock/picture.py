@@ -5,6 +5,7 @@ from typing import Any
 
 import numpy as np
 
+from jaxdist.checks import local_path
 from jaxdist.clock.timeline import Timeline
 from jaxdist.files import write_figure
 
@@ -39,7 +40,9 @@ def plot(timeline: Timeline, path: str | os.PathLike[str] | None = None) -> Any:
     draw(figure.add_subplot(), timeline)
     figure.legend(loc="outside upper center", ncols=len(_COLORS))
     if path is not None:
-        write_figure(path, figure)
+        file = local_path("path", path)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        write_figure(file, figure)
     return figure
 
 

@@ -12,19 +12,26 @@ from jaxdist.data import Source
 from jaxdist.federated.partition import clients_of
 
 Change = Callable[[np.ndarray, np.ndarray, np.ndarray], np.ndarray]
-"""`change(images, client, index)`: uint8 `[B, H, W, C]` of the clients `[B]` at places `[B]`."""
+"""`change(x, client, index)`: the inputs `[B, ...]` of the clients `[B]` at places `[B]`.
+
+uint8 pixels from 0 to 255 are passed as they are. Other inputs are passed as float64, divided by
+their scale.
+"""
 
 
 class SkewedFeatures:
-    """A source of images each of which is changed as its client sees it.
+    """A source whose inputs are each changed as their client sees them, keeping their type.
 
     Args:
-        source: images uint8 `[B, H, W, C]` with what belongs to them, as (x, y).
+        source: examples (x, y), where x holds images `[B, H, W, C]`, clips `[B, T, H, W, C]` or
+            real-valued features `[B, D]`.
         partition: which examples each client has; those of no client are not changed.
         change: how, as one of `FEATURES`.
+        scale: the value of a white pixel, as `Dataset.scale`. None means 255 for integers and 1 for
+            real numbers.
 
     Raises:
-        ValueError: if x is no image, or the partition is none of the source.
+        ValueError: if x is none of these, or the partition is none of the source.
 
     Example:
         >>> from jaxdist import data, federated
@@ -36,17 +43,37 @@ class SkewedFeatures:
         True
     """
 
-    def __init__(self, source: Source, partition: Sequence[np.ndarray], change: Change):
+    def __init__(
+        self,
+        source: Source,
+        partition: Sequence[np.ndarray],
+        change: Change,
+        *,
+        scale: float | None = None,
+    ):
         first = source[np.zeros(1, np.int64)]
         x = first[0] if isinstance(first, tuple) else None
-        if not isinstance(x, np.ndarray) or x.dtype != np.uint8 or x.ndim != 4:
+        if not isinstance(x, np.ndarray) or x.dtype.kind not in ("fiu" if x.ndim >= 4 else "f"):
             raise ValueError(
-                "source holds no images: allowed are examples (x, y), x uint8 [H, W, C]"
+                "source holds no images or real-valued features: feature skew needs examples "
+                "(x, y), where x is an image [H, W, C], a clip [T, H, W, C] or an array of floats"
             )
+        if scale is None:
+            scale = 1.0 if x.dtype.kind == "f" else 255.0
+        checks.check_above("scale", scale)
+        self._scale = scale
         self.clean = source
         self.client = clients_of(partition, len(source))
         self._change = change
-        change(x, self.client[:1], np.zeros(1, np.int64))
+        self._changed(x, self.client[:1], np.zeros(1, np.int64))
+
+    def _changed(self, x: np.ndarray, client: np.ndarray, index: np.ndarray) -> np.ndarray:
+        if x.dtype == np.uint8 and self._scale == 255:
+            return self._change(x, client, index)
+        changed = self._scale * self._change(x.astype(np.float64) / self._scale, client, index)
+        if x.dtype.kind == "f":
+            return changed
+        return np.clip(np.rint(changed), np.iinfo(x.dtype).min, np.iinfo(x.dtype).max)
 
     def __len__(self) -> int:
         return len(self.clean)
@@ -56,7 +83,7 @@ class SkewedFeatures:
         client = self.client[indices]
         has = np.flatnonzero(client >= 0)
         x = np.array(x)
-        x[has] = self._change(x[has], client[has], np.asarray(indices)[has])
+        x[has] = self._changed(x[has], client[has], np.asarray(indices)[has])
         return x, *others
 
     @property
@@ -88,14 +115,19 @@ def rotation(clients: int, seed: int, *, turns: int = 4) -> Change:
     checks.check_choice("turns", turns, (2, 4))
 
     def change(images: np.ndarray, client: np.ndarray, index: np.ndarray) -> np.ndarray:
-        if turns == 4 and images.shape[1] != images.shape[2]:
+        if images.ndim < 4:
+            raise ValueError(
+                f"rotation needs images [H, W, C], but the inputs are {list(images.shape[1:])}; "
+                "use the feature skew 'noise' instead"
+            )
+        if turns == 4 and images.shape[-3] != images.shape[-2]:
             raise ValueError(
                 f"images are {list(images.shape[1:])}: allowed with turns=4 are square ones"
             )
         changed = images.copy()
         for turn in range(1, turns):
             own = client % turns == turn
-            changed[own] = np.rot90(images[own], turn * 4 // turns, axes=(1, 2))
+            changed[own] = np.rot90(images[own], turn * 4 // turns, axes=(-3, -2))
         return changed
 
     return change
@@ -104,8 +136,9 @@ def rotation(clients: int, seed: int, *, turns: int = 4) -> Change:
 def noise(clients: int, seed: int, *, sigma: float = 0.1) -> Change:
     """Client i sees its images with Gaussian noise of deviation sigma (i + 1) / N.
 
-    The deviation is of pixels in [0, 1], which are cut to that range; an example has the same noise
-    whenever it is read.
+    The deviation refers to pixels in [0, 1], and an image within that range is clipped to it. Other
+    images, such as standardised ones, and the features of a table are not clipped; there the
+    deviation is in the inputs' own units. An example has the same noise whenever it is read.
 
     Args:
         clients: number of clients, N.
@@ -130,11 +163,14 @@ def noise(clients: int, seed: int, *, sigma: float = 0.1) -> Change:
     checks.check_integer("seed", seed, 0)
 
     def change(images: np.ndarray, client: np.ndarray, index: np.ndarray) -> np.ndarray:
-        changed = np.empty_like(images)
+        changed, real = np.empty_like(images), images.dtype.kind == "f"
+        white = 1 if real else 255
         for i, (image, of, at) in enumerate(zip(images, client, index, strict=True)):
             rng = np.random.Generator(np.random.Philox(key=[seed, int(at)]))
-            drawn = 255 * sigma * (of + 1) / clients * rng.standard_normal(image.shape)
-            changed[i] = np.rint(np.clip(image + drawn, 0, 255))
+            noisy = image + white * sigma * (of + 1) / clients * rng.standard_normal(image.shape)
+            if image.ndim >= 3 and image.min() >= 0 and image.max() <= white:
+                noisy = np.clip(noisy, 0, white)
+            changed[i] = noisy if real else np.rint(noisy)
         return changed
 
     return change
@@ -144,14 +180,22 @@ FEATURES: dict[str, Callable[..., Change]] = {"rotation": rotation, "noise": noi
 """Ways in which clients see images: `factory(clients, seed, **options) -> Change`."""
 
 
-def apply(spec: str, source: Source, partition: Sequence[np.ndarray], seed: int) -> SkewedFeatures:
+def apply(
+    spec: str,
+    source: Source,
+    partition: Sequence[np.ndarray],
+    seed: int,
+    *,
+    scale: float | None = None,
+) -> SkewedFeatures:
     """The source as the clients of a partition see it.
 
     Args:
         spec: a name of `FEATURES`, with options as in a call: "noise(sigma=0.2)".
-        source: images with what belongs to them, as (x, y).
+        source: examples (x, y), as for `SkewedFeatures`.
         partition: which examples each client has.
         seed: decides every draw; 0 or above.
+        scale: the value of a white pixel, as for `SkewedFeatures`.
 
     Raises:
         ValueError: if a name or an option is unknown, with the nearest one, or as `SkewedFeatures`.
@@ -168,4 +212,5 @@ def apply(spec: str, source: Source, partition: Sequence[np.ndarray], seed: int)
     if len(calls) != 1:
         raise ValueError(f"features={spec!r}: allowed is one name, with or without options")
     ((name, options),) = calls
-    return SkewedFeatures(source, partition, FEATURES[name](len(partition), seed, **options))
+    change = FEATURES[name](len(partition), seed, **options)
+    return SkewedFeatures(source, partition, change, scale=scale)

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
@@ -115,14 +114,16 @@ def plot(
     columns = min(len(named), 1 if width == "column" else 2)
     lines = -(-len(named) // columns)
     height = lines * (1.3 + min(1.6, 0.09 * len(names)))
-    where = None if path is None else Path(path)
+    where = None if path is None else checks.local_path("path", path)
+    if where is not None:
+        where.parent.mkdir(parents=True, exist_ok=True)
     with pictures.figure(where, pictures.WIDTHS[width], height, ("png", "pdf")) as figure:
         grid = figure.add_gridspec(2 * lines, columns, height_ratios=[1, 2.5] * lines)
         for i, (name, partition) in enumerate(named.items()):
             line, column = divmod(i, columns)
             above = figure.add_subplot(grid[2 * line, column])
             below = figure.add_subplot(grid[2 * line + 1, column], sharex=above)
-            above.set(title=name or None)
+            above.set_title(name, parse_math=False)
             counts = _counts(partition, rows, len(names))
             image = _draw(above, below, counts, names)
         figure.colorbar(image, ax=figure.axes, label="share of the client's examples", aspect=40)
@@ -150,6 +151,6 @@ def _draw(above: Any, below: Any, counts: np.ndarray, names: list[str]) -> Any:
     below.grid(visible=False)
     below.xaxis.get_major_locator().set_params(integer=True)
     step = -(-len(names) // 12)
-    below.set_yticks(range(0, len(names), step), names[::step])
+    below.set_yticks(range(0, len(names), step), names[::step], parse_math=False)
     below.invert_yaxis()
     return image

@@ -39,7 +39,7 @@ class Store:
     """The states of clients in a memory-mapped file.
 
     Args:
-        path: the file; it is made if there is none.
+        path: the file; it is created, with its folder, if there is none.
         run: whose clients they are.
         initial: the state of a client that was never drawn.
 
@@ -56,6 +56,7 @@ class Store:
         self._fresh: set[int] = set()
         self._old: collections.deque[list[int]] = collections.deque([[]])
         self._rows: np.memmap | None = None
+        self._path.parent.mkdir(parents=True, exist_ok=True)
         self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         self._end = weakref.finalize(self, os.close, self._file)
         try:
@@ -156,8 +157,8 @@ def check(path: str | Path, run: Run, initial: Tree) -> Path:
         ValueError: if it is no store, or that of other clients' states or of another run.
     """
     file = local_path("store", path).absolute()
-    if not file.parent.is_dir():
-        raise ValueError(f"store={str(path)!r}: allowed is a file in a folder that exists")
+    if not (above := next(folder for folder in file.parents if folder.exists())).is_dir():
+        raise ValueError(f"store={str(path)!r} cannot be created: {above} is not a folder")
     if file.is_dir():
         raise ValueError(f"store={str(path)!r} is a folder: allowed is a file in one")
     if not file.exists():

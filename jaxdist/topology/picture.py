@@ -7,6 +7,7 @@ from typing import Any
 import networkx as nx
 import numpy as np
 
+from jaxdist.checks import local_path
 from jaxdist.files import write_figure
 from jaxdist.topology import mixing
 from jaxdist.topology.core import Topology
@@ -57,7 +58,9 @@ def plot(
         figure.colorbar(_matrix(axes, topology), ax=axes, label="weight")
     _decay(figure.add_subplot(grid[:, 2]), topologies)
     if path is not None:
-        write_figure(path, figure)
+        file = local_path("path", path)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        write_figure(file, figure)
     return figure
 
 

@@ -393,9 +393,9 @@ def test_a_picture_has_the_bars_of_the_timeline(tmp_path):
     run = clock.simulate(
         sends(all_reduce(2), period=2), clock.constant([1.0, 2.0]), Seconds(1.0), 4
     )
-    figure = clock.plot(run, tmp_path / "clock.png")
+    figure = clock.plot(run, str(tmp_path / "new" / "clock.png"))
     assert bars(figure) == {"compute": 4, "wait": 2, "communicate": 2}
-    assert (tmp_path / "clock.png").stat().st_size > 1000
+    assert (tmp_path / "new" / "clock.png").stat().st_size > 1000
     assert figure.axes[0].get_xlim() == (0, run.end)
     hidden = clock.plot(delayed(0.5, delay=1, times=[1.0, 1.0], steps=4, period=2))
     assert bars(hidden) == {"compute": 4, "wait": 0, "communicate": 2}

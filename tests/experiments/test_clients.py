@@ -1,7 +1,9 @@
 """The command that shows who has what."""
 
+import codecs
 import csv
 
+import numpy as np
 import pytest
 from PIL import Image
 
@@ -89,3 +91,11 @@ def test_bad_arguments(argv, message, capsys):
     said = capsys.readouterr().err.strip()
     assert message in said
     assert said.count("\n") == 0
+
+
+def test_names_stay_text_in_a_spreadsheet(tmp_path):
+    names = ["=1+1", "@me", "+49", "-0.5 to 1", " =A1", "-1", "a,b", "Zo\u00eb"]
+    path = clients._write(tmp_path / "a.csv", np.ones((1, len(names)), int), names)
+    assert path.read_bytes().startswith(codecs.BOM_UTF8)
+    header, _ = csv.reader(path.read_text("utf-8-sig").splitlines())
+    assert header[2:] == ["'=1+1", "'@me", "'+49", "'-0.5 to 1", "' =A1", "-1", "a,b", "Zo\u00eb"]

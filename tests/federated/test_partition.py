@@ -427,3 +427,42 @@ def test_bad_features(spec, source, partition, message):
     parts = [np.array(part) for part in partition]
     with pytest.raises(ValueError, match=message):
         federated.feature_skew.apply(spec, source, parts, 0)
+
+
+def skewed(spec, x, **options):
+    """The inputs as the second of two clients sees them, which has all but the first."""
+    index = np.arange(len(x))
+    source = TreeSource((x, index), index)
+    seen = federated.feature_skew.apply(spec, source, [index[:1], index[1:]], 0, **options)
+    found = seen[index[1:]][0]
+    assert found.dtype == x.dtype
+    return found
+
+
+@pytest.mark.parametrize("spec", ["rotation", "noise(sigma=0.3)"])
+@pytest.mark.parametrize(
+    ("dtype", "white", "scale"),
+    [
+        (np.float32, 1, None),
+        (np.float32, 255, 255),
+        (np.int64, 255, None),
+        (np.uint16, 65535, 65535),
+    ],
+)
+def test_feature_skew_is_the_same_for_any_pixel_type(spec, dtype, white, scale):
+    pixels = digits().train[np.arange(5)][0]
+    found = skewed(spec, (pixels * (white / 255)).astype(dtype), scale=scale)
+    np.testing.assert_allclose(found * (255 / white), skewed(spec, pixels), atol=0.51)
+
+
+@pytest.mark.parametrize("shape", [(2, 4000), (2, 40, 100, 1)])
+def test_noise_does_not_clip_tables_or_standardised_images(shape):
+    x = np.random.default_rng(0).normal(size=shape).astype(np.float32)
+    assert (skewed("noise(sigma=0.2)", x) - x[1:]).std() == pytest.approx(0.2, rel=0.05)
+
+
+def test_rotation_turns_each_frame_of_a_clip_and_refuses_a_table():
+    clips = np.arange(24, dtype=np.uint8).reshape(2, 3, 2, 2, 1)
+    np.testing.assert_array_equal(skewed("rotation", clips)[0], [np.rot90(f) for f in clips[1]])
+    with pytest.raises(ValueError, match=r"rotation needs images .* the inputs are \[4\]"):
+        skewed("rotation", np.zeros((2, 4)))

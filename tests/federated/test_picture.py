@@ -67,9 +67,11 @@ def test_a_picture_shows_the_sizes_and_the_shares(tmp_path):
     assert (tmp_path / "clients.v1.pdf").read_bytes().startswith(b"%PDF")
 
 
-def test_one_partition_fits_a_column():
-    source = digits().train
-    figure = plot(divide("iid", source, 4, 0), source.labels)
+def test_one_partition_fits_a_column(tmp_path):
+    """Its folder is created, and names are not read as mathematics."""
+    path = tmp_path / "new" / "clients.png"
+    figure = plot({"$x_$": [np.arange(2)]}, np.array(["$a^$", "b"]), str(path))
+    assert path.is_file()
     assert len(figure.axes) == 3
     assert figure.get_figwidth() == pictures.WIDTHS["column"]
 

@@ -148,8 +148,9 @@ def test_rows_of_checkpoints_are_not_written_over_and_the_file_does_not_grow(tmp
 def test_what_is_refused(whole, tmp_path):
     with pytest.raises(ValueError, match="clients keep nothing"):
         federated_run("fedavg", store=tmp_path / "x")
-    with pytest.raises(ValueError, match="allowed is a file in a folder that exists"):
-        models(stored_run(tmp_path / "none"))
+    (tmp_path / "file").touch()
+    with pytest.raises(ValueError, match="file is not a folder"):
+        models(stored_run(tmp_path / "file" / "below"))
     (tmp_path / "clients").mkdir()
     with pytest.raises(ValueError, match="is a folder: allowed is a file"):
         models(stored_run(tmp_path))
@@ -177,3 +178,9 @@ def test_what_is_refused(whole, tmp_path):
     with pytest.raises(ValueError, match="allowed is the file that the run's checkpoint"):
         one.begin(np.full(11, 9999), np.full(11, -1))
     one.close()
+
+
+def test_the_folder_of_a_store_is_created(tmp_path):
+    folder = tmp_path / "new" / "folder"
+    Store(str(folder / "clients"), stored_run(folder), ROW)
+    assert (folder / "clients").is_file()

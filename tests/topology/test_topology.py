@@ -553,9 +553,9 @@ def test_activation_without_edges():
 
 @pytest.mark.slow
 def test_plot(tmp_path):
-    file = tmp_path / "mixing.png"
+    file = tmp_path / "new" / "mixing.png"
     sequence = make("one_peer_exponential, ring", 4)
-    figure = topology.plot(sequence, file)
+    figure = topology.plot(sequence, str(file))
     assert file.stat().st_size > 10_000
     titles = [axes.get_title() for axes in figure.axes]
     assert titles.count("ring: 2 rounds") == 1
