@@ -3,7 +3,7 @@
 `jaxdist distill --teacher RUN --teachers 1 --most 4 -- jaxdist train
 --config distill_digits --workdir DIR` starts a coordinator and teachers of the run, and the
 command with `--teacher.coordinator HOST:PORT`. A teacher that is lost is replaced. All end with the
-command, whose status is its own.
+command, whose status is its own. `--import` is for the teachers; the command takes its own.
 """
 
 import argparse
@@ -14,11 +14,12 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from jaxdist.cli import Parser, clean_errors, path
+from jaxdist.cli import Parser, add_import, clean_errors, path
 from jaxdist.cli.arguments import POSITIVE
 
 PROG = "jaxdist distill"
 _LOOK_SECONDS = 0.5
+_RETRIES = 2  # for each teacher that is killed before any teacher has started
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -54,6 +55,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument(
         "--traceback", action="store_true", help="show the full traceback of an error"
     )
+    add_import(parser)
     arguments, command = parser.parse_args(argv[:cut]), argv[cut + 1 :]
     command = parser.command(command)
     arguments.most = arguments.most or arguments.teachers
@@ -68,11 +70,13 @@ def _distill(arguments: argparse.Namespace, command: Sequence[str]) -> int:
     from jaxdist.launch.children import Children, signal_group
 
     teach = [sys.executable, "-m", "jaxdist", "teacher", "--workdir", *arguments.teacher]
+    teach += ["--import", *arguments.imports] if arguments.imports else []
+    teach += ["--traceback"] if arguments.traceback else []
     with Coordinator() as coordinator, Children() as children:
         start = lambda: children.start([*teach, "--coordinator", coordinator.address])
         teachers = [start() for _ in range(arguments.teachers)]
         student = children.start([*command, "--teacher.coordinator", coordinator.address])
-        taught = False
+        taught, retries = False, _RETRIES * arguments.teachers
         with _passed_on(student):
             while (status := student.poll()) is None:
                 time.sleep(_LOOK_SECONDS)
@@ -80,16 +84,22 @@ def _distill(arguments: argparse.Namespace, command: Sequence[str]) -> int:
                 taught = taught or bool(there["teachers"])
                 for lost in [teacher for teacher in teachers if teacher.poll() is not None]:
                     teachers.remove(lost)
-                    if not taught:
+                    if not taught and (lost.returncode >= 0 or not retries):
+                        _say(f"error: a teacher {_how(lost)} during start-up; stopping the student")
                         signal_group(student.pid, signal.SIGKILL)
                         student.wait()
-                        return lost.returncode or 1
+                        return _shell_status(lost.returncode) or 1
+                    retries -= not taught
                     _say(f"a teacher {_how(lost)}: another one is started")
                     teachers.append(start())
                 if len(teachers) < min(there["wanted"], arguments.most):
                     _say(f"the student asks for {there['wanted']} teachers: one more is started")
                     teachers.append(start())
-        return 128 - status if status < 0 else status
+        return _shell_status(status)
+
+
+def _shell_status(status: int) -> int:
+    return 128 - status if status < 0 else status
 
 
 @contextlib.contextmanager

@@ -133,6 +133,7 @@ def _write(arguments: argparse.Namespace) -> None:
 def _load(arguments: argparse.Namespace) -> list["Loaded"]:
     """The runs, which must be of one kind of data."""
     from jaxdist.config import load
+    from jaxdist.distillation.teacher import input_scale
 
     cli.check_devices()
     runs = [load(path, step=arguments.step) for path in arguments.workdir]
@@ -140,9 +141,19 @@ def _load(arguments: argparse.Namespace) -> list["Loaded"]:
     if len(kinds) > 1:
         listed = ", ".join(f"{list(shape)} of {num} classes" for shape, num in sorted(kinds))
         raise ValueError(f"--workdir: runs on data of {listed}: allowed is one kind")
+    if len(scales := {input_scale(r.run.dataset) or 0 for r in runs} - {0}) > 1:
+        raise ValueError(
+            f"--workdir: the runs were trained on inputs of the scales {sorted(scales)}; an "
+            "ensemble needs one kind of data"
+        )
     for path, loaded in zip(arguments.workdir, runs, strict=True):
         if loaded.task.predict is None:
             raise ValueError(f"--workdir {path}: allowed are runs of a task that predicts")
+        if loaded.run.dataset.num_classes < 2:
+            raise ValueError(
+                f"--workdir {path}: its model has one output, but soft labels are a distribution "
+                "over two or more classes"
+            )
     return runs
 
 
@@ -152,6 +163,7 @@ def _models(arguments: argparse.Namespace, runs: Sequence["Loaded"]):
     import numpy as np
 
     from jaxdist.distillation import Serves, make_label
+    from jaxdist.distillation.teacher import input_scale
 
     dataset = runs[0].run.dataset
     points = [jax.device_put(r.point(arguments.which), jax.devices()[0]) for r in runs]
@@ -161,7 +173,8 @@ def _models(arguments: argparse.Namespace, runs: Sequence["Loaded"]):
     sums = [r.portable(arguments.which).checksum for r in runs]
     version = hashlib.sha256("".join(sums).encode()).hexdigest()[:16]
     label = make_label([r.task.predict for r in runs], points)
-    return label, Serves(version, dataset.num_classes, tuple(dataset.input_shape))
+    shape = tuple(dataset.input_shape)
+    return label, Serves(version, dataset.num_classes, shape, input_scale(dataset))
 
 
 def _what(arguments: argparse.Namespace, runs: Sequence["Loaded"]) -> str:

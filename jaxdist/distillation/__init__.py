@@ -23,7 +23,7 @@ from jaxdist.distillation.reader import (
     check_options,
 )
 from jaxdist.distillation.server import Server
-from jaxdist.distillation.teacher import Serves, Teacher, log_mean, make_label
+from jaxdist.distillation.teacher import Serves, Teacher, input_scale, log_mean, make_label
 
 
 def none(dataset: Dataset) -> Dataset:
@@ -109,6 +109,7 @@ def service(
         secret=shared,
         version=version,
         say=lambda line: print(line, flush=True),
+        scale=input_scale(dataset),
     )
     return dataclasses.replace(dataset, train=reader)
 

@@ -13,10 +13,11 @@ from jaxdist import formats
 from jaxdist.checks import check_integer, local_path
 from jaxdist.data import Source
 from jaxdist.distillation.messages import TYPES
-from jaxdist.distillation.teacher import Labels, class_type, digest, places
+from jaxdist.distillation.teacher import Labels, class_type, digest, invalid_examples, places
 from jaxdist.files import write_atomically
 
 _SAMPLE = 64  # examples by which a file knows its data set
+_LARGE = 32  # logits from here on have steps of 0.25 or more in bfloat16
 
 
 class SoftLabels:
@@ -30,7 +31,8 @@ class SoftLabels:
         num_classes: K.
 
     Raises:
-        ValueError: if there is not one row for each example, of such a shape, all finite.
+        ValueError: if there is not one row for each example, of such a shape, or a row has a
+            NaN, +inf, or only -inf.
 
     Example:
         >>> from jaxdist.data import digits
@@ -71,8 +73,11 @@ class SoftLabels:
                 )
             self._rows["classes"] = classes.astype(class_type(num_classes))
         for at in range(0, len(log_probs), 1 << 16):
-            if not np.isfinite(log_probs[at : at + (1 << 16)].astype(np.float32)).all():
-                raise ValueError(f"log_probs from row {at} on: allowed are finite numbers")
+            if len(invalid := invalid_examples(log_probs[at : at + (1 << 16)])):
+                raise ValueError(
+                    f"log_probs of example {at + invalid[0]} must be finite, or -inf for some "
+                    "classes only"
+                )
         self._source = source
 
     def __len__(self) -> int:
@@ -85,8 +90,16 @@ class SoftLabels:
 
     def __getitem__(self, indices: np.ndarray) -> tuple[Any, ...]:
         soft = {name: np.asarray(rows[indices]) for name, rows in self._rows.items()}
-        soft["log_probs"] = soft["log_probs"].astype(TYPES["bfloat16"])
+        soft["log_probs"] = _in_bfloat16(soft["log_probs"])
         return (*self._source[indices], {**soft, "known": np.ones(len(indices), bool)})
+
+
+def _in_bfloat16(logits: np.ndarray) -> np.ndarray:
+    """Rounds logits, first shifting those whose common offset would swamp their differences."""
+    if logits.dtype == TYPES["bfloat16"]:
+        return logits
+    largest = logits.max(-1, keepdims=True)
+    return (logits - np.where(np.abs(largest) < _LARGE, 0, largest)).astype(TYPES["bfloat16"])
 
 
 def write_labels(
@@ -101,7 +114,7 @@ def write_labels(
     """Writes a teacher's soft labels of every example into a `.npz` file.
 
     Args:
-        path: the file.
+        path: the file; its folder is created.
         source: the examples.
         label: `label(x, top)`, as `make_label` gives it.
         top: how many classes of each; 0 for all.
@@ -112,20 +125,30 @@ def write_labels(
         The number of bytes.
 
     Raises:
+        ValueError: if the teacher returns NaN or infinite labels; nothing is written.
         OSError: if it cannot be written.
     """
+    file = local_path("path", path)
     parts = []
     for start in range(0, len(source), rows):
         index = np.arange(start, start + rows)
         part = label(np.asarray(source[np.where(index < len(source), index, 0)][0]), top)
         parts.append({name: each[: len(source) - start] for name, each in part.items()})
+        log_probs = np.asarray(parts[-1]["log_probs"])
+        if len(invalid := invalid_examples(log_probs)):
+            raise ValueError(
+                f"the teacher returned NaN or infinite soft labels for example "
+                f"{start + invalid[0]}; check its model and that input. {file} was not written"
+            )
+        parts[-1]["log_probs"] = _in_bfloat16(log_probs)
     arrays = {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
     arrays["log_probs"] = arrays["log_probs"].view(np.uint16)  # bfloat16, which npz does not know
     texts = formats.stamped("labels", {"examples": fingerprint(source), **(about or {})})
     content: dict[str, Any] = {**arrays, **{name: np.array(text) for name, text in texts.items()}}
     stream = io.BytesIO()
     np.savez(stream, **content)
-    write_atomically(Path(path), stream.getvalue())
+    file.parent.mkdir(parents=True, exist_ok=True)
+    write_atomically(file, stream.getvalue())
     return stream.tell()
 
 

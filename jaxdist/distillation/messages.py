@@ -26,7 +26,7 @@ MOST_BYTES = 1 << 26
 """Bytes of its arrays, at most, unless who listens allows more or less."""
 
 _MOST_ARRAYS, _MOST_AXES = 8, 8
-_NUMBERS = "uint8 int8 uint16 int16 int32 int64 float16 float32 float64"
+_NUMBERS = "bool uint8 int8 uint16 int16 uint32 int32 uint64 int64 float16 float32 float64"
 TYPES = {name: np.dtype(name) for name in _NUMBERS.split()}
 TYPES["bfloat16"] = np.dtype(ml_dtypes.bfloat16)
 """The types of numbers that travel, by name."""

@@ -11,6 +11,7 @@ from jaxdist.distillation.coordinator import LEASE_SECONDS
 from jaxdist.distillation.finders import FIXED_SECONDS, Finder
 from jaxdist.distillation.link import Link, connect
 from jaxdist.distillation.messages import Message, MessageError
+from jaxdist.distillation.teacher import invalid_examples
 from jaxdist.distillation.worker import Shape, Worker
 
 IDLE_SECONDS = 30.0
@@ -60,6 +61,7 @@ class Pool:
         lease: seconds in which a teacher must answer.
         patience: seconds that a teacher has to compile its program.
         version: what teachers must serve; None for what the first one does.
+        scale: of the student's inputs; a teacher that states another scale is refused.
 
     Attributes:
         changed: whoever looks at the others holds it.
@@ -83,8 +85,9 @@ class Pool:
         lease: float = LEASE_SECONDS,
         patience: float = 60.0,
         version: str | None = None,
+        scale: float | None = None,
     ):
-        self._finder, self._secret = finder, secret
+        self._finder, self._secret, self._scale = finder, secret, scale
         self._serves = {"classes": classes, "input_shape": list(input_shape)}
         self._shape, self.top, self.lease, self.patience = shape, top, lease, patience
         self.changed = threading.Condition()
@@ -206,6 +209,11 @@ class Pool:
                     f"teacher {address} serves {there}: allowed is what the student has, "
                     f"{self._serves}"
                 )
+            if self._scale is not None and serves.get("scale", self._scale) != self._scale:
+                raise MessageError(
+                    f"teacher {address} was trained on inputs of scale {serves['scale']}, but the "
+                    f"student's data have scale {self._scale}; give both the same kind of data"
+                )
             version = str(serves.get("version"))
             with self.changed:
                 if self.version not in (None, version):
@@ -238,14 +246,23 @@ class Pool:
             self._under_way += 1
             return heapq.heappop(self._queue), None
 
-    def done(self, task: Task, labels: dict[str, np.ndarray]) -> None:
-        """A task is answered."""
+    def done(self, task: Task, labels: dict[str, np.ndarray], address: str) -> None:
+        """A task is answered by the teacher at an address."""
         num = self.top or self._serves["classes"]
         names = {"log_probs", "classes"} if self.top else {"log_probs"}
         shape = (len(task.x), *self._shape)
         if labels.keys() != names or any(each.shape != shape for each in labels.values()):
             shapes = {name: list(each.shape) for name, each in labels.items()}
             raise MessageError(f"labels {shapes}: allowed is {list(shape)}, {num} classes")
+        if len(invalid := invalid_examples(labels["log_probs"])):
+            error = MessageError(
+                f"teacher {address} returned NaN or infinite soft labels for {len(invalid)} of "
+                f"{len(task.x)} examples; check the teacher's model and these inputs"
+            )
+            with self.changed:  # every teacher of this version would answer the same
+                self.fault = error
+                self.changed.notify_all()
+            raise error
         with self.changed:
             self._under_way -= 1
             self._known_good = True

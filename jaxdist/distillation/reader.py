@@ -58,10 +58,11 @@ class DistillReader(SlowSource):
         secret: the shared secret, or None.
         version: what the teachers must serve; None for what the first one does.
         say: gets a line when `when_none` begins to hold, and when there is a teacher again.
+        scale: of the inputs, as `Dataset.scale`, to compare with the teachers'; None skips this.
 
     Raises:
-        ValueError: if an argument is out of range; by a batch, if a teacher serves other classes
-            or shapes, or refuses the secret.
+        ValueError: if an argument is out of range; by a batch, if a teacher serves other classes,
+            shapes or another scale, returns NaN, or refuses the secret.
         NoTeacherError: by a batch, with `when_none="wait"`.
     """
 
@@ -84,6 +85,7 @@ class DistillReader(SlowSource):
         secret: bytes | None = None,
         version: str | None = None,
         say: Callable[[str], None] = lambda line: None,
+        scale: float | None = None,
     ):
         check_options(top=top, num_classes=num_classes, in_flight=in_flight, most=most)
         check_integer("rows", rows, 1)
@@ -111,6 +113,7 @@ class DistillReader(SlowSource):
             lease=lease,
             patience=patience,
             version=version,
+            scale=scale,
         )
         weakref.finalize(self, pool.close)
         self._lock = threading.Lock()

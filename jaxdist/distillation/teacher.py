@@ -11,6 +11,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax import lax
 
+from jaxdist.data import Dataset
 from jaxdist.distillation.coordinator import Member
 from jaxdist.distillation.messages import MOST_BYTES, TYPES, Message, MessageError
 from jaxdist.distillation.server import Server
@@ -28,15 +29,38 @@ class Serves(NamedTuple):
             they run on the same kind of machine.
         classes: K, the number of classes or the size of the vocabulary.
         input_shape: of one example.
+        scale: what the model divides its inputs by, as `Dataset.scale`; None if that is unknown or
+            it does not normalise them.
     """
 
     version: str
     classes: int
     input_shape: tuple[int, ...]
+    scale: float | None = None
 
     def plain(self) -> dict[str, Any]:
         """As JSON types."""
-        return {**self._asdict(), "input_shape": list(self.input_shape)}
+        known = {name: value for name, value in self._asdict().items() if value is not None}
+        return {**known, "input_shape": list(self.input_shape)}
+
+
+def input_scale(dataset: Dataset) -> float | None:
+    """A data set's `Serves.scale`."""
+    return float(dataset.scale) if dataset.mean else None
+
+
+def invalid_examples(log_probs: np.ndarray) -> np.ndarray:
+    """The indices of the examples `[B, ..., K]` whose logits give no distribution.
+
+    These have a NaN, +inf, or only -inf. Elsewhere -inf is valid: it rules out a class.
+
+    Example:
+        >>> invalid_examples(np.array([[0, np.nan], [0, -np.inf], [-np.inf, -np.inf]])).tolist()
+        [0, 2]
+    """
+    with np.errstate(over="ignore"):  # to infinity, as in the student's loss
+        valid = np.isfinite(log_probs.astype(np.float32).max(-1))
+    return np.flatnonzero(~valid.all(tuple(range(1, valid.ndim))))
 
 
 def log_mean(logits: Sequence[jax.Array]) -> jax.Array:

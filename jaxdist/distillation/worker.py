@@ -73,7 +73,7 @@ class Worker:
                 answer = answered(link.receive(pool.lease))
                 if answer.get("id", int) != left[0].number:
                     raise MessageError("an answer came to another question")
-                pool.done(left[0], dict(answer.arrays))
+                pool.done(left[0], dict(answer.arrays), self._address)
                 left.popleft()
             elif shape is not None:
                 self._prepare(link, *shape)
