@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from jaxdist.data import corpus
+from jaxdist.data import corpus, text
 
 WORDS = ["the", "café", "猫", "😀", '"said"', "\\", "line\n", "\u2028", "{", "plain", "words"]
 COMPRESS = [
@@ -27,7 +27,7 @@ COMPRESS = [
 def read(folder, stored, **options):
     """All bytes that `text` makes of a file whose name says nothing of its format."""
     (folder / "corpus").write_bytes(stored)
-    dataset = corpus.text(path=folder / "corpus", length=1, test_fraction=0.5, **options)
+    dataset = text(path=folder / "corpus", length=1, test_fraction=0.5, **options)
     parts = (source[np.arange(len(source))] for source in (dataset.train, dataset.test))
     return bytes(byte for x, y in parts for byte in [*x.ravel().tolist(), y[-1, -1]])
 
