@@ -8,7 +8,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist.checks import check_above, check_fraction, check_integer, check_least
-from jaxdist.trees import Count
+from jaxdist.trees import Count, choose
 
 
 class DetectorState(NamedTuple):
@@ -90,10 +90,11 @@ class LossShiftDetector:
         return self.smoothed(state, loss) < self.threshold(state)
 
     def accept(self, state: DetectorState, loss: jax.Array | float) -> DetectorState:
-        """The state after a step of this model."""
+        """The state after a step of this model. A loss that is not finite leaves it unchanged."""
         count = state.count + 1
         ring = state.ring.at[count % self.window].set(loss)
-        return DetectorState(ring, count, self.smoothed(state, loss))
+        new = DetectorState(ring, count, self.smoothed(state, loss))
+        return choose(jnp.isfinite(loss), new, state)
 
     def smoothed(self, state: DetectorState, loss: jax.Array | float) -> jax.Array:
         """The moving average with this loss, which is the first one itself."""

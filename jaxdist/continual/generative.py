@@ -9,6 +9,7 @@ import jax.numpy as jnp
 import optax
 
 from jaxdist.checks import check_integer
+from jaxdist.data import normalize
 
 Params = Any
 
@@ -28,7 +29,14 @@ class Generator(NamedTuple):
 
 
 def autoencoder(
-    shape: tuple[int, ...], *, latent: int = 20, width: int = 200, pixels: bool = True
+    shape: tuple[int, ...],
+    *,
+    latent: int = 20,
+    width: int = 200,
+    pixels: bool = True,
+    scale: float = 255.0,
+    mean: tuple[float, ...] = (),
+    std: tuple[float, ...] = (),
 ) -> Generator:
     """A variational autoencoder with three hidden layers on each side.
 
@@ -40,7 +48,11 @@ def autoencoder(
         shape: of an example.
         latent: numbers in z, from 1.
         width: of the hidden layers, from 1.
-        pixels: whether examples are pixels, 0 to 255, which r takes as x / 255; else any numbers.
+        pixels: whether examples are pixels from 0 to `scale`, which r takes as x / scale; otherwise
+            they are any numbers, which r takes as `data.normalize(x, mean, std, scale)`.
+        scale: the value of a white pixel, or the divisor in `data.normalize`.
+        mean: per feature, for examples that are not pixels; () for no normalisation.
+        std: the standard deviation per feature, likewise.
 
     Raises:
         ValueError: for other numbers.
@@ -64,17 +76,23 @@ def autoencoder(
         return encoder.init(keys[0])[0], decoder.init(keys[1])[0]
 
     def loss(params, x, key):
-        x = x.reshape(len(x), -1) / (255 if pixels else 1)
-        mean, log_variance = jnp.split(encoder.apply(params[0], {}, x, True)[0], 2, axis=1)
-        z = mean + jnp.exp(log_variance / 2) * jax.random.normal(key, mean.shape)
+        x = x / scale if pixels else normalize(x, mean, std, scale).astype(float)
+        x = x.reshape(len(x), -1)
+        mu, log_variance = jnp.split(encoder.apply(params[0], {}, x, True)[0], 2, axis=1)
+        z = mu + jnp.exp(log_variance / 2) * jax.random.normal(key, mu.shape)
         found = decoder.apply(params[1], {}, z, True)[0]
         missed = optax.sigmoid_binary_cross_entropy if pixels else optax.squared_error
-        apart = jnp.exp(log_variance) + jnp.square(mean) - 1 - log_variance
+        apart = jnp.exp(log_variance) + jnp.square(mu) - 1 - log_variance
         return missed(found, x).mean() + apart.sum(1).mean() / (2 * size)
 
     def draw(params, num, key):
         z = jax.random.normal(key, (num, latent))
         x = decoder.apply(params[1], {}, z, True)[0].reshape(num, *shape)
-        return 255 * jax.nn.sigmoid(x) if pixels else x
+        if pixels:
+            return scale * jax.nn.sigmoid(x)
+        if not mean:
+            return x
+        centre, spread = (jnp.broadcast_to(jnp.array(of, x.dtype), x.shape) for of in (mean, std))
+        return scale * (centre + spread * x)
 
     return Generator(init, loss, draw)

@@ -12,7 +12,9 @@ import numpy as np
 import optax
 
 from jaxdist.checks import check_seed, local_path
-from jaxdist.continual.identity import describe, differences, is_complete
+from jaxdist.continual import divergence
+from jaxdist.continual.fingerprints import differences
+from jaxdist.continual.identity import describe, is_complete
 from jaxdist.continual.methods import Learner, Method
 from jaxdist.continual.program import Program, make_program
 from jaxdist.continual.saved import Progress, Stored, as_tree, load, of_another_run, write
@@ -30,7 +32,7 @@ class Result(NamedTuple):
 
     Attributes:
         curve: `[S, T, E, T]`; `curve[s, i, e, j]` is the accuracy on task j while i is learned,
-            before the method's `finish`.
+            before the method's `finish`. NaN where the model's outputs are not finite.
         start: the accuracies before, `[S, T]`; NaN where the right outputs were not active.
         losses: `[S, T, steps]`.
         seconds: that each task took, `[T]`, without compiling.
@@ -72,6 +74,9 @@ def learn(
 
     Every task begins with a fresh optimizer, whose penalty keeps its memory. Epochs are random
     orders of the task's examples; the last ones, which fill no batch, are left out.
+
+    If the parameters of a seed become NaN or infinite, `learn` warns, and the seed's accuracies are
+    NaN from there on. The other seeds continue. `file` keeps each seed's last finite parameters.
 
     Args:
         model: with `stream.outputs` outputs.
@@ -133,16 +138,29 @@ def learn(
         sizes = {"steps": steps, "batch_size": batch_size, "evaluations": evaluations}
         each = {"seeds": list(seeds), "strengths": None if strengths is None else list(strengths)}
         identity = describe(model, stream, method, optimizer, **sizes, **each)
+    kept, diverged = now.learners, np.zeros(len(seeds), bool)
     if path is not None and path.exists():
         stored = load(path)
         if stored.digest == digest or not check_file:
             now = as_tree(path, stored, now)
         else:
             now = _checked(path, stored, identity, program, keys, now)
-    while now.done < stream.tasks * evaluations:
-        now = _advanced(program, keys, now, whole_task=path is None)
-        if path is not None:
-            write(path, now, digest, identity)
+        kept = as_tree(path, stored, now).learners
+        diverged[list(stored.diverged)] = True
+    unsaved = False
+    while True:
+        diverged |= divergence.not_finite(now.learners.params)
+        now = now._replace(learners=divergence.voided(now.learners, diverged))
+        if diverged.all():
+            break
+        if path is not None and unsaved:
+            kept = divergence.replaced(diverged, kept, now.learners)
+            rows = np.flatnonzero(diverged).tolist()
+            write(path, now._replace(learners=kept), digest, identity, rows)
+        if now.done == stream.tasks * evaluations:
+            break
+        now, unsaved = _advanced(program, keys, now, whole_task=path is None), True
+    divergence.warn(now, diverged, seeds, path)
     if (worst := np.nan_to_num(now.stiffness).max()) > 1:
         warnings.warn(
             f"in one step the penalty moves parameters by up to {worst:.3g} times their distance "
@@ -152,7 +170,8 @@ def learn(
         )
     losses = now.losses.reshape(len(seeds), stream.tasks, steps)
     timed = now.seconds, program.compile_seconds
-    return Result(now.curve, now.start, losses, *timed, now.stiffness, now.learners)
+    curve = divergence.accuracies(now, diverged)
+    return Result(curve, now.start, losses, *timed, now.stiffness, now.learners)
 
 
 def _began(program: Program, keys: jax.Array, steps: int, parts: int) -> Progress:

@@ -17,7 +17,7 @@ from jax import lax
 from jaxdist.checks import check_choice, check_integer, reject
 from jaxdist.continual.methods import METHODS, Learner, Method
 from jaxdist.continual.single import Single, Trained
-from jaxdist.continual.stream import Stream
+from jaxdist.continual.stream import Stream, has_pixels
 from jaxdist.names import make_one, parse
 
 if TYPE_CHECKING:  # penalties do without Flax
@@ -82,11 +82,12 @@ def make_program(
     _check(model, stream, steps, batch_size, seeds, evaluations)
     check_choice("over", over, ("vmap", "map"))
     per_epoch = int(np.min(stream.sizes)) // batch_size
+    pixels = has_pixels(stream)
 
     def learning(strength):
         made = make(strength)
         tx = optax.with_extra_args_support(made.chain(optimizer, stream))
-        return Single(model, made, tx, steps, batch_size, evaluations, per_epoch)
+        return Single(model, made, tx, steps, batch_size, evaluations, per_epoch, pixels)
 
     def one_by_one(fn, keys, learners, *shared):
         of_one = lambda own: fn(learning(own[0]), *own[1:], *shared)
@@ -193,3 +194,11 @@ def _check(model: "Model", stream: Stream, steps: Any, batch: Any, seeds: Any, p
     y, _ = jax.eval_shape(lambda params, x: model.apply(params, {}, x, False), params, x)
     if y.shape != (1, stream.outputs):
         raise ValueError(f"the model has outputs {y.shape[1:]}: allowed are {stream.outputs}")
+    for name, sizes in (("y", stream.sizes), ("test_y", stream.test_sizes)):
+        for task, (labels, size) in enumerate(zip(getattr(stream, name), sizes, strict=True)):
+            labels = np.asarray(labels)[:size]
+            if (wrong := labels[(labels < 0) | (labels >= stream.outputs)]).size:
+                raise ValueError(
+                    f"stream.{name} has the label {wrong[0]} in task {task}: expected classes from "
+                    f"0 to {stream.outputs - 1}. Remove unlabelled examples from the data set"
+                )

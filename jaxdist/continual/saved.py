@@ -4,7 +4,7 @@ import io
 import json
 import zipfile
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -12,6 +12,7 @@ import jax
 import numpy as np
 
 from jaxdist import files, formats
+from jaxdist.checks import local_path
 from jaxdist.continual.methods import Learner
 
 T = TypeVar("T")
@@ -46,42 +47,53 @@ class Stored(NamedTuple):
         leaves: the arrays of the tree that was written.
         digest: of the program that wrote it.
         identity: as `identity.describe` gave it; None in the files of jaxdist 0.2.0.
+        diverged: the rows of the seeds that diverged. The file keeps their last finite learners.
     """
 
     leaves: list[np.ndarray]
     digest: str
     identity: dict[str, Any] | None
+    diverged: tuple[int, ...] = ()
 
 
-def write(path: Path, tree: object, digest: str, identity: Mapping[str, Any] | None = None) -> None:
+def write(
+    path: str | Path,
+    tree: object,
+    digest: str,
+    identity: Mapping[str, Any] | None = None,
+    diverged: Sequence[int] = (),
+) -> None:
     """Writes the leaves of a tree; what was there stays until all of it is written.
 
     Args:
-        path: where.
+        path: the file; its folder is created if necessary.
         tree: of arrays.
         digest: of the program that they belong to.
         identity: what identifies the run when the program's digest has changed.
+        diverged: see `Stored`.
     """
     leaves = {str(number): np.asarray(x) for number, x in enumerate(jax.tree.leaves(tree))}
     about = formats.stamped("continual", {"digest": digest, "identity": json.dumps(identity)})
-    arrays: dict[str, Any] = about | leaves
+    arrays: dict[str, Any] = about | leaves | {"diverged": np.array(diverged, np.int32)}
     np.savez(stream := io.BytesIO(), **arrays)
     files.write_atomically(path, stream.getvalue())
 
 
-def load(path: Path) -> Stored:
+def load(path: str | Path) -> Stored:
     """What `write` has written, unchecked against any run.
 
     Raises:
         ValueError: if it is not such a file, is damaged, or was written by a newer jaxdist.
     """
+    path = local_path("path", path)
     try:
         with path.open("rb") as stream, np.lib.npyio.NpzFile(stream) as archive:
             content = formats.opened("continual", archive, path)
             number = sum(name.isdecimal() for name in content)
             leaves = [content[str(i)] for i in range(number)]
             identity = json.loads(str(content.get("identity", "null")))
-            return Stored(leaves, str(content["digest"]), identity)
+            diverged = tuple(map(int, content.get("diverged", ())))
+            return Stored(leaves, str(content["digest"]), identity, diverged)
     except formats.NewerFormatError:
         raise
     except (ValueError, KeyError, EOFError, zipfile.BadZipFile, zlib.error) as error:
@@ -108,7 +120,7 @@ def as_tree(path: Path, stored: Stored, like: T) -> T:
     return treedef.unflatten(x.view(y.dtype) for x, y in zip(stored.leaves, leaves, strict=True))
 
 
-def read(path: Path, like: T, digest: str) -> T:
+def read(path: str | Path, like: T, digest: str) -> T:
     """The tree that `write` has written with this very digest.
 
     Args:
@@ -119,6 +131,7 @@ def read(path: Path, like: T, digest: str) -> T:
     Raises:
         ValueError: if the file is damaged, or belongs to something else.
     """
+    path = local_path("path", path)
     if (stored := load(path)).digest != digest:
         raise of_another_run(path, "another digest")
     return as_tree(path, stored, like)

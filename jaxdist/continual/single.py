@@ -42,6 +42,7 @@ class Single(NamedTuple):
     batch_size: int
     evaluations: int
     per_epoch: int  # steps, of the smallest task
+    pixels: bool | None = None  # see `stream.has_pixels`; None if it is unknown
 
     def begin(self, key, stream):
         params, _ = self.model.init(key)
@@ -112,8 +113,10 @@ class Single(NamedTuple):
         return step
 
     def network(self, stream, task):
+        normalisation = {"mean": stream.mean, "std": stream.std, "scale": stream.scale}
+
         def logits(params, x, key=None):
-            x = normalize(x, stream.mean, stream.std)
+            x = normalize(x, **normalisation)
             return self.model.apply(params, {}, x, key is not None, key)[0]
 
         def layers(params, key):
@@ -122,13 +125,16 @@ class Single(NamedTuple):
             return [*self.model.chain(params, {}, key).values()]
 
         def below(params, x, key):
-            h = normalize(x, stream.mean, stream.std)
+            h = normalize(x, **normalisation)
+            if key is None and self.model.features is not None:
+                return self.model.features(params, {}, h)
             for layer in layers(params, key)[:-1]:
                 h = layer(h)
             return h
 
         last = lambda params, h, key: layers(params, key)[-1](h)
-        return Network(logits, stream.masks[task], jnp.int32(task), below, last)
+        inputs = None if self.pixels is None else normalisation | {"pixels": self.pixels}
+        return Network(logits, stream.masks[task], jnp.int32(task), below, last, inputs)
 
     def batches(self, key, task, stream, epochs):
         """`draw(step) -> Batch`: the examples in a new order in each epoch, sorted here once."""
@@ -152,12 +158,14 @@ def _keys(key, task):
 
 
 def _accuracy(network, params, stream):
-    """On the test part of each task, `[T]`."""
+    """On the test part of each task, `[T]`; NaN where a logit is NaN or +inf."""
 
     def one(part):
         x, y, size, task = part
-        right = network(params, x, task).argmax(-1) == y
-        return (right & (jnp.arange(len(y)) < size)).sum() / size
+        logits, real = network(params, x, task), jnp.arange(len(y)) < size
+        broken = (jnp.isnan(logits) | jnp.isposinf(logits)).any(-1)
+        accuracy = ((logits.argmax(-1) == y) & real).sum() / size
+        return jnp.where((broken & real).any(), jnp.nan, accuracy)
 
     tests = stream.test_x, stream.test_y, stream.test_sizes, jnp.arange(len(stream.test_y))
     return lax.map(one, tests)

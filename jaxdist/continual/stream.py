@@ -20,7 +20,7 @@ class Stream:
     """T tasks, each a training and a test part; all have as many rows, the last ones are padding.
 
     Attributes:
-        x: training inputs `[T, n, ...]`, pixels 0..255 where there is a `mean`.
+        x: training inputs `[T, n, ...]`, before normalisation.
         y: their classes `[T, n]` int32, outputs of one head with K of them.
         task: of which task each example is, `[T, n]` int32.
         sizes: how many examples each task has, `[T]`; the rows behind them are never drawn.
@@ -29,8 +29,9 @@ class Stream:
         test_sizes: how many of them each task has, `[T]`.
         masks: `[T, T, K]` bool; `masks[i, j]` are the outputs that are active for an example of
             task j while task i is trained, and after it.
-        mean: of the pixels in [0, 1], per channel; () where nothing is normalised.
-        std: their standard deviation, per channel.
+        mean: of the inputs divided by `scale`, per channel or feature; () for no normalisation.
+        std: their standard deviation, per channel or feature.
+        scale: 255 for pixels from 0 to 255; 1 for images in [0, 1] and for tables.
     """
 
     x: Any
@@ -43,6 +44,7 @@ class Stream:
     masks: Any
     mean: tuple[float, ...] = dataclasses.field(default=(), metadata={"static": True})
     std: tuple[float, ...] = dataclasses.field(default=(), metadata={"static": True})
+    scale: float = dataclasses.field(default=255.0, metadata={"static": True})
 
     @property
     def tasks(self) -> int:
@@ -106,6 +108,15 @@ def validation(stream: Stream, *, fraction: float = 0.1, seed: int = 0) -> Strea
     )
 
 
+def has_pixels(stream: Stream) -> bool:
+    """Whether the inputs are intensities from 0 to `stream.scale`, rather than any numbers."""
+    x = np.asarray(stream.x)
+    if x.dtype == np.uint8 and stream.scale == 255:
+        return True
+    images = x.ndim >= 5 and len(stream.mean) > 0
+    return images and not ((x < 0) | (x > stream.scale)).any()
+
+
 def examples_of(dataset: Dataset) -> Parts:
     """Inputs and classes of the training and of the test part, in memory."""
     parts = []
@@ -130,7 +141,8 @@ def make_stream(
         arrays.append((_padded(xs), _padded(ys).astype(np.int32), sizes))
     (x, y, sizes), test = arrays
     task = np.arange(len(masks), dtype=np.int32)[:, None] + np.zeros_like(y)
-    return Stream(x, y, task, sizes, *test, masks, tuple(dataset.mean), tuple(dataset.std))
+    normalisation = tuple(dataset.mean), tuple(dataset.std), dataset.scale
+    return Stream(x, y, task, sizes, *test, masks, *normalisation)
 
 
 def _padded(parts) -> np.ndarray:

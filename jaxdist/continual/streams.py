@@ -1,6 +1,7 @@
 """Streams of tasks: a data set cut into parts that are learned one after the other."""
 
 import dataclasses
+import math
 from collections.abc import Callable
 from typing import Any, Literal
 
@@ -8,7 +9,8 @@ import numpy as np
 
 from jaxdist.checks import check_choice, check_integer, check_seed, reject
 from jaxdist.continual.stream import Stream, examples_of, make_stream
-from jaxdist.data import Dataset
+from jaxdist.data import Dataset, normalize
+from jaxdist.data.pixels import pixel_range
 
 Scenario = Literal["task", "class", "domain"]
 
@@ -92,7 +94,7 @@ def permuted(
     """Each task has all examples, with the pixels in an order of its own; all outputs are active.
 
     Args:
-        dataset: of images.
+        dataset: of images, or a table, whose columns are standardised and then permuted.
         seed: decides the orders; that of task t is the same for any number of tasks.
         tasks: T, from 2.
         first_identity: whether the first task has the images as they are.
@@ -101,7 +103,7 @@ def permuted(
         The stream, of the scenario "domain".
 
     Raises:
-        ValueError: if there are fewer than two tasks, or the data are no images.
+        ValueError: if there are fewer than two tasks, or the data are neither images nor a table.
 
     Example:
         >>> from jaxdist.data import digits
@@ -118,10 +120,16 @@ def permuted(
         if first_identity and not task:
             return x
         rng = np.random.default_rng(np.random.SeedSequence(seed, spawn_key=(task,)))
-        order = rng.permutation(x.shape[1] * x.shape[2])
+        order = rng.permutation(math.prod(x.shape[1:3]))
         return x.reshape(len(x), len(order), -1)[:, order].reshape(x.shape)
 
-    return _changed(dataset, tasks, change)
+    if len(dataset.input_shape) != 1:
+        return _changed(dataset, tasks, change)
+    standard = lambda x: np.asarray(normalize(x, dataset.mean, dataset.std, dataset.scale))
+    parts = [(standard(x), y) for x, y in examples_of(dataset)]
+    masks = np.ones((tasks, tasks, dataset.num_classes), bool)
+    stream = make_stream(dataset, parts, lambda x, y, task: (change(x, task), y), masks)
+    return dataclasses.replace(stream, mean=(), std=())
 
 
 def rotated(dataset: Dataset, seed: int = 0, *, tasks: int = 4) -> Stream:
@@ -155,7 +163,7 @@ def tinted(dataset: Dataset, seed: int = 0, *, tasks: int = 5) -> Stream:
     """Each task has all examples, on a background of its own colour; all outputs are active.
 
     Args:
-        dataset: of images with one channel, bright on dark.
+        dataset: of images with one channel, bright on dark, in any range.
         seed: decides the colours; that of task t is the same for any number of tasks.
         tasks: T, from 2.
 
@@ -175,9 +183,12 @@ def tinted(dataset: Dataset, seed: int = 0, *, tasks: int = 5) -> Stream:
     if dataset.input_shape[2:] != (1,):
         raise ValueError(f"inputs of shape {dataset.input_shape}: allowed are images (H, W, 1)")
 
+    black, white = pixel_range(dataset)
+    dtype = np.uint8 if (black, white) == (0, 255) else np.float32
+
     def change(x, task):
         color = np.random.default_rng(np.random.SeedSequence(seed, spawn_key=(task,))).random(3)
-        return (x + (255 - x) * color).astype(np.uint8)
+        return (x + (white - x.astype(float)) * color).astype(dtype)
 
     stream = _changed(dataset, tasks, change)
     return dataclasses.replace(stream, mean=3 * stream.mean, std=3 * stream.std)

@@ -1,6 +1,6 @@
 """What a method of continual learning is: pure functions of one learner."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -53,8 +53,10 @@ class Network(NamedTuple):
         logits: `logits(params, x, key=None)`, with all outputs.
         masks: for an example of each task, its active outputs `[T, K]`.
         now: the task that is trained.
-        below: `below(params, x, key)`, what the model's last layer takes.
+        below: `below(params, x, key)`, what the model's last layer takes; key None for evaluation.
         last: `last(params, h, key) -> logits`, of that layer.
+        inputs: the range of the inputs, as the options `pixels`, `scale`, `mean` and `std` of
+            `generative.autoencoder`; None if it is unknown.
     """
 
     logits: Callable[..., jax.Array]
@@ -62,6 +64,7 @@ class Network(NamedTuple):
     now: jax.Array
     below: Callable[..., jax.Array] | None = None
     last: Callable[..., jax.Array] | None = None
+    inputs: Mapping[str, Any] | None = None
 
     def __call__(
         self, params: Params, x: jax.Array, task: jax.Array, key: jax.Array | None = None

@@ -36,12 +36,12 @@ class _Level(NamedTuple):
     """Where in the network examples are generated.
 
     Attributes:
-        generator: `generator(x) -> Generator`, for inputs of this shape and type `[n, ...]`.
+        generator: `generator(x, inputs) -> Generator`, for x `[n, ...]` and `Network.inputs`.
         inside: `inside(network, params, x, key) -> h`, what is generated.
         outside: `outside(network, params, h, key) -> logits`.
     """
 
-    generator: Callable[[jax.Array], Generator]
+    generator: Callable[..., Generator]
     inside: Callable[..., jax.Array]
     outside: Callable[..., jax.Array]
 
@@ -84,8 +84,8 @@ def dgr(*, memory_batch: int = 32, latent: int = 20, steps: int = 1000) -> Metho
     def outside(network, params, h, key):
         return network.logits(params, h, key)
 
-    def generator(x):
-        return autoencoder(x.shape[1:], latent=latent, pixels=x.dtype == jnp.uint8)
+    def generator(x, inputs):
+        return autoencoder(x.shape[1:], latent=latent, **inputs or {"pixels": x.dtype == jnp.uint8})
 
     return _replay(_Level(generator, inside, outside), memory_batch, latent, steps)
 
@@ -134,8 +134,8 @@ def lgr(
     def outside(network, params, h, key):
         return network.last(params, h, key)
 
-    def generator(x):
-        del x
+    def generator(x, inputs):
+        del x, inputs
         return autoencoder((features,), latent=latent, pixels=False)
 
     return _replay(_Level(generator, inside, outside), memory_batch, latent, steps)
@@ -147,7 +147,7 @@ def _replay(level: _Level, memory_batch: int, latent: int, steps: int) -> Method
     check_integer("steps", steps, 1)
 
     def init(params, stream):
-        made = jax.eval_shape(level.generator(stream.x[0]).init, jax.random.key(0))
+        made = jax.eval_shape(level.generator(stream.x[0], None).init, jax.random.key(0))
         empty = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), made)
         return Scholar(empty, params, jnp.zeros(stream.masks.shape[1:], bool))
 
@@ -156,8 +156,8 @@ def _replay(level: _Level, memory_batch: int, latent: int, steps: int) -> Method
         logits = lambda params, h, key: level.outside(network, params, h, key)
         z = logits(params, level.inside(network, params, batch.x, keys[0]), keys[1])
         here = cross_entropy(jnp.where(network.masks[batch.task], z, INACTIVE), batch.y)
-        h = level.generator(batch.x).draw(memory.generator, memory_batch, keys[2])
-        new, old = logits(params, h, keys[3]), logits(memory.params, h, keys[3])
+        h = level.generator(batch.x, network.inputs).draw(memory.generator, memory_batch, keys[2])
+        new, old = logits(params, h, keys[3]), logits(memory.params, h, None)
 
         def of_task(known, active):
             labels = jnp.where(known[None], old, INACTIVE).argmax(-1)
@@ -170,12 +170,12 @@ def _replay(level: _Level, memory_batch: int, latent: int, steps: int) -> Method
 
     def finish(learner, end):
         (x, _, size), network, memory = end.data, end.network, learner.memory
-        generator, adam = level.generator(x), optax.adam(1e-3)
+        generator, adam = level.generator(x, network.inputs), optax.adam(1e-3)
 
         def loss(new, key):
             keys = jax.random.split(key, 5)
             rows = jax.random.randint(keys[0], (BATCH,), 0, size)
-            h = level.inside(network, learner.params, x[rows], keys[1])
+            h = level.inside(network, learner.params, x[rows], None)
             again = generator.draw(memory.generator, BATCH, keys[2])
             here, there = (generator.loss(new, *of) for of in ((h, keys[3]), (again, keys[4])))
             return (here + network.now * there) / (network.now + 1)

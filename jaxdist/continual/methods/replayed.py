@@ -62,7 +62,8 @@ def derpp(
 
     l = l(B) + alpha mean (z(M) - z_then)^2 + beta l(M'),  M and M' drawn from a reservoir
 
-    The squares are of active outputs, their mean over all K.
+    The squares are of active outputs, their mean over all K. z_then is taken in evaluation mode,
+    so that no dropout noise is stored as a target; that choice is ours.
 
     Args:
         capacity: examples in the buffer, from 1.
@@ -105,7 +106,7 @@ def derpp(
         return plain_loss(network, params, None, batch, key) + kept
 
     def observe(network, params, memory, batch, key):
-        logits = network.logits(params, batch.x, key)  # computed once: the loss has the same
+        logits = network.logits(params, batch.x)
         return add(memory, Answered(batch, logits), _apart(key, 4))
 
     return Method(init=init, objective=objective, observe=observe)
