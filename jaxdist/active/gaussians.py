@@ -8,6 +8,8 @@ import jax.numpy as jnp
 from jax import lax
 from jax.scipy.linalg import solve_triangular
 
+from jaxdist.trees import wide
+
 
 class Gaussians(NamedTuple):
     """One Gaussian a class, all of the same covariance.
@@ -44,7 +46,7 @@ def fit(
 
     Reference: Lee et al. 2018 (arXiv 1807.03888), from memory. The ridge is ours.
     """
-    labelled = labels >= 0
+    features, labelled = wide(jnp.asarray(features)), labels >= 0
     member = jax.nn.one_hot(labels, num_classes, dtype=features.dtype)  # rows of 0 below 0
     features = jnp.where(labelled[:, None], features, 0)
     counts = member.sum(0)[:, None]
@@ -78,6 +80,6 @@ def distance(gaussians: Gaussians, features: jax.Array) -> jax.Array:
     """
     root = jnp.linalg.cholesky(gaussians.covariance)
     white = lambda x: solve_triangular(root, x.T, lower=True).T
-    x = white(features)
+    x = white(wide(jnp.asarray(features)))
     apart = lax.map(lambda mean: jnp.square(x - mean[None]).sum(-1), white(gaussians.means))
     return jnp.nanmin(apart, 0)

@@ -7,9 +7,11 @@ import functools
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 from jax import lax
 
 from jaxdist.checks import check_integer
+from jaxdist.trees import wide
 
 BLOCK = 64
 """Centres to which distances are computed at a time, which takes little longer than to one."""
@@ -33,6 +35,10 @@ def top(scores: jax.Array, k: int, allowed: jax.Array) -> jax.Array:
         [0, 3]
     """
     check_integer("k", k, 1, len(scores), ", the examples")
+    if isinstance(scores, np.ndarray) and scores.dtype.itemsize > 4:
+        scores = np.where(np.isnan(scores), -np.inf, scores)
+        scores = np.unique(scores, return_inverse=True)[1]  # ranks keep their order in float32
+    scores = wide(jnp.asarray(scores))
     low = jnp.finfo(scores.dtype).min  # above -inf, which is that of those that may not be taken
     scores = jnp.maximum(jnp.where(jnp.isnan(scores), low, scores), low)
     return lax.top_k(jnp.where(allowed, scores, -jnp.inf), k)[1]
@@ -46,7 +52,7 @@ def k_center(
         i_t = argmax_i min_{c in centers + {i_1 .. i_(t-1)}} |x_i - x_c|_2
 
     Args:
-        points: x, `[N, D]`; what is not finite counts as 0.
+        points: x, `[N, D]`; a point that is not finite is taken last.
         k: how many, at most N.
         allowed: which may be taken, `[N]` bool, k at least.
         centers: which are centres from the start, `[N]` bool, as the labelled ones; None for the
@@ -65,7 +71,7 @@ def k_center(
     from memory.
     """
     check_integer("k", k, 1, len(points), ", the examples")
-    points = _finite(points)
+    whole, points = jnp.isfinite(points).all(-1), _finite(points)
     distance = jnp.square(points).sum(-1)
     points = points - points.mean(0, keepdims=True)  # so that less is lost where products cancel
     squares, some = jnp.square(points).sum(-1), min(BLOCK, len(points))
@@ -94,6 +100,7 @@ def k_center(
         distance = nearer(distance, places).at[places].set(-1)
         return distance, taken, count + sure.sum(dtype=jnp.int32)
 
+    distance = jnp.where(whole, distance, -0.5)
     start = jnp.where(allowed, distance, -1), jnp.zeros(k + some, jnp.int32), jnp.int32(0)
     return lax.while_loop(lambda state: state[2] < k, take, start)[1][:k]
 
@@ -140,7 +147,7 @@ def k_means_plus_plus(
         |g_i - g_j|^2 = |u_i|^2 |h_i|^2 + |u_j|^2 |h_j|^2 - 2 <u_i, u_j> <h_i, h_j>
 
     Args:
-        u: `[N, C]`, see `gradient_factors`; what is not finite counts as 0.
+        u: `[N, C]`, see `gradient_factors`; an example that is not finite has no weight.
         h: `[N, D]`.
         k: how many, at most N.
         allowed: which may be taken, `[N]` bool, k at least.
@@ -157,16 +164,17 @@ def k_means_plus_plus(
     Reference: Arthur and Vassilvitskii 2007; for gradients Ash et al. 2020, both from memory.
     """
     check_integer("k", k, 1, len(u), ", the examples")
+    whole = jnp.isfinite(u).all(-1) & jnp.isfinite(h).all(-1)
     u, h = _finite(u), _finite(h)
     squares = jnp.square(u).sum(-1) * jnp.square(h).sum(-1)
-    first = jnp.where(allowed, squares, -1).argmax().astype(jnp.int32)
+    first = jnp.where(allowed, squares * whole, -1).argmax().astype(jnp.int32)
 
     def take(carry, key):
         distance, free, last = carry
         apart = squares + squares[last] - 2 * _matmul(u, u[last]) * _matmul(h, h[last])
         distance = jnp.minimum(distance, jnp.maximum(apart, 0))
         free = free.at[last].set(False)
-        weight = jnp.where(free & (distance > 0), distance, 0)
+        weight = jnp.where(free & whole & (distance > 0), distance, 0)
         weight = jnp.where(weight.any(), weight, free)
         i = jax.random.categorical(key, jnp.log(weight)).astype(jnp.int32)
         return (distance, free, i), i
@@ -177,5 +185,5 @@ def k_means_plus_plus(
 
 
 def _finite(x: jax.Array) -> jax.Array:
-    """In float32 or wider, 0 where it is not finite: a broken example is never the farthest."""
-    return jnp.where(jnp.isfinite(x), x, 0).astype(jnp.promote_types(x.dtype, jnp.float32))
+    """In float32 or wider, and 0 where it is not finite."""
+    return wide(jnp.where(jnp.isfinite(x), x, 0))

@@ -14,6 +14,7 @@ from jaxdist.active.perturb import output_deviations
 from jaxdist.checks import check_integer, reject
 from jaxdist.names import lookup
 from jaxdist.tasks import Task
+from jaxdist.trees import wide
 
 CHUNK = 512
 """Examples that a model looks at at a time."""
@@ -60,12 +61,13 @@ class Learner:
 
 
 @functools.lru_cache(maxsize=4)
-def make_fit(learner: Learner) -> Callable[..., Models]:
+def make_fit(learner: Learner, *, losses: bool = False) -> Callable[..., Any]:
     """Compiles the training, once for all rounds.
 
     Returns:
         `fit(examples, keys [S], indices [S, capacity], counts [S]) -> models`: seed s learns from
-        the first `counts[s]` of its indices into the pool's examples.
+        the first `counts[s]` of its indices into the pool's examples. With `losses` it returns
+        `(models, losses [S, steps])`.
     """
     task, tx = learner.task, learner.tx
 
@@ -80,18 +82,20 @@ def make_fit(learner: Learner) -> Callable[..., Models]:
             batch = jax.tree.map(lambda x: x[rows], examples)
             if task.augment is not None:
                 batch = task.augment(batch, augmented)
-            grads, (state, _) = jax.grad(task.loss, has_aux=True)(params, state, batch, noise)
+            differentiated = jax.value_and_grad(task.loss, has_aux=True)
+            (loss, (state, _)), grads = differentiated(params, state, batch, noise)
             updates, moments = tx.update(grads, moments, params)
-            return (optax.apply_updates(params, updates), state, moments), None
+            return (optax.apply_updates(params, updates), state, moments), loss
 
         def part(carry, keys):
-            carry, _ = lax.scan(step, carry, keys)
-            return carry, carry[:2]
+            carry, lost = lax.scan(step, carry, keys)
+            return carry, (carry[:2], lost)
 
         start = params, state, tx.init(params)
         keys = jax.random.split(rest, learner.steps).reshape(learner.parts, -1)
-        _, models = lax.scan(part, start, keys)
-        return jax.tree.map(lambda x: x[-learner.checkpoints :], models)
+        _, (models, lost) = lax.scan(part, start, keys)
+        models = jax.tree.map(lambda x: x[-learner.checkpoints :], models)
+        return (models, lost.reshape(-1)) if losses else models
 
     return jax.jit(jax.vmap(fit, in_axes=(None, 0, 0, 0)))
 
@@ -103,7 +107,7 @@ def make_judge(task: Task) -> Callable[[Examples, Models], dict[str, list[float]
     def sums(examples, models):
         params, state = _last(models)
         each = _whole(examples, lambda batch: task.measure(params, state, batch))
-        return jax.tree.map(lambda x: x.sum(0), each)
+        return jax.tree.map(lambda x: x.sum(0), wide(each))
 
     compiled = jax.jit(jax.vmap(sums, in_axes=(None, 0)))
 
@@ -164,7 +168,7 @@ def _whole(examples: Examples, of: Callable[[Examples], Any]) -> Any:
 
 def _probs(predict, over, models, key):
     params, state = _last(models)
-    return jax.nn.softmax(over(lambda batch: predict(params, state, batch)))
+    return jax.nn.softmax(wide(over(lambda batch: predict(params, state, batch))))
 
 
 def _features(features, over, models, key):
@@ -181,7 +185,7 @@ def _committee(sample, over, models, key, *, num):
             "training mode would judge an example by the others of its batch"
         )
     member = lambda key: over(lambda batch: sample(params, state, batch, key))
-    return jax.nn.softmax(lax.map(member, jax.random.split(key, num)))
+    return jax.nn.softmax(wide(lax.map(member, jax.random.split(key, num))))
 
 
 def _deviations(predict, over, models, key, **options):

@@ -9,6 +9,7 @@ from jax.scipy.special import entr
 from jaxdist.active import greedy
 from jaxdist.active.strategies import Strategy, scaled
 from jaxdist.checks import check_choice, check_least
+from jaxdist.trees import wide
 
 Entropy = Literal["disagreement", "total", "votes", "top1"]
 
@@ -49,7 +50,8 @@ def ranking_entropy(rankings: jax.Array, *, kind: Entropy = "disagreement") -> j
             f"{kind=} of the rankings of one model: allowed are two or more, as of "
             f"Learner(checkpoints=2)"
         )
-    there = jnp.isfinite(rankings[0])
+    rankings = wide(jnp.asarray(rankings))
+    there = ~jnp.isneginf(rankings[0])  # NaN is no padding: it must reach the result
     if kind == "top1":
         some = there.any(-1)[None, :, None]
         probs = jax.nn.softmax(jnp.where(some, rankings, 0)).mean(0)
@@ -82,7 +84,8 @@ def prediction_variance(rankings: jax.Array) -> jax.Array:
 
     Reference: READ in the abstract of arXiv 2205.10137.
     """
-    there = jnp.isfinite(rankings[0])
+    rankings = wide(jnp.asarray(rankings))
+    there = ~jnp.isneginf(rankings[0])
     count = jnp.maximum(there.sum(-1, keepdims=True), 1)
     mean = jnp.where(there, rankings.mean(0), 0)
     apart = jnp.where(there, mean - mean.sum(-1, keepdims=True) / count, 0)

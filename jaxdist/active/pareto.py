@@ -5,6 +5,7 @@ import jax.numpy as jnp
 from jax import lax
 
 from jaxdist.checks import check_integer
+from jaxdist.trees import wide
 
 DRAWN = 2**22
 """The most indices that subsets drawn at a time have together."""
@@ -89,7 +90,7 @@ def popular(subsets: jax.Array, objectives: jax.Array) -> jax.Array:
     Returns:
         A row of `subsets`; of equal ones the one with the largest first objective.
     """
-    order, start, second = _sorted(objectives[subsets].sum(1))
+    order, start, second = _sorted(wide(jnp.asarray(objectives))[subsets].sum(1))
     first = start == jnp.arange(len(order))  # of sets with equal sums
     best = first & (second > _before(second, start))
     subsets = subsets[order]

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from jaxdist.active.strategies import STRANGER
+from jaxdist.active.strategies import STRANGER, UNLABELLED
 from jaxdist.checks import check_choice, check_integer, check_seed, reject
 from jaxdist.data import Dataset, TreeSource
 
@@ -34,7 +34,7 @@ def pool_of(dataset: Dataset, classes: Sequence[int] | None = None) -> Pool:
 
     Raises:
         ValueError: if the examples have no classes, fewer than two are to be learned, or one of
-            them is not there.
+            them is not there; if a label is invalid, such as `UNLABELLED`.
 
     Example:
         >>> from jaxdist import data
@@ -46,14 +46,16 @@ def pool_of(dataset: Dataset, classes: Sequence[int] | None = None) -> Pool:
         labels = dataset.train.labels
     except ValueError:
         raise ValueError("dataset.train has no labels: allowed is one class an example") from None
+    check_labels("dataset.train", labels, None if classes is None else dataset.num_classes)
     if classes is None:
         return Pool(dataset, labels)
-    there = tuple(np.unique(labels).tolist())
+    there = tuple(np.unique(labels[labels != STRANGER]).tolist())
     for label in classes:
         check_choice("classes", label, there)
     if len({*classes}) < max(2, len(classes)):
         reject("classes", classes, "two different ones or more")
-    number = np.full(dataset.num_classes, STRANGER, np.int32)
+    check_labels("dataset.test", dataset.test.labels, dataset.num_classes)
+    number = np.full(dataset.num_classes + 1, STRANGER, np.int32)  # the last is for STRANGER
     number[list(classes)] = np.arange(len(classes))
     train, test = number[labels], number[dataset.test.labels]
     x, _ = dataset.train[np.arange(len(train))]
@@ -63,8 +65,30 @@ def pool_of(dataset: Dataset, classes: Sequence[int] | None = None) -> Pool:
         train=TreeSource((x, train), train),
         test=TreeSource((test_x, test[rows]), test[rows]),
         num_classes=len(classes),
+        class_names=tuple(dataset.class_names[i] for i in classes if dataset.class_names),
     )
     return Pool(known, train)
+
+
+def check_labels(
+    name: str, labels: np.ndarray, classes: int | None = None, *, strangers: bool = True
+) -> None:
+    """Raises a ValueError unless every label `[N]` is a class or, with `strangers`, `STRANGER`."""
+    labels = np.asarray(labels)
+    valid = (labels >= (STRANGER if strangers else 0)) & (labels < (classes or np.inf))
+    if (wrong := np.flatnonzero(~valid | (labels != np.round(labels)))).size:
+        label = labels.flat[wrong[0]]
+        expected = "a class from 0" + (f" to {classes - 1}" if classes else "")
+        advice = {
+            UNLABELLED: ". active.run simulates labelling and needs every label in advance; for "
+            "examples that are UNLABELLED, call active.choose",
+            STRANGER: ". Only examples marked STRANGER in pool.labels may be out of distribution; "
+            "pool_of(dataset, classes=...) removes them from the test set",
+        }.get(label, "")
+        raise ValueError(
+            f"{name} has {wrong.size} invalid labels, first {label} for example {wrong[0]}: "
+            f"expected {expected}{advice}"
+        )
 
 
 def first(pool: Pool, seed: int, size: int) -> np.ndarray:
@@ -88,6 +112,7 @@ def first(pool: Pool, seed: int, size: int) -> np.ndarray:
         [2, 2, 2, 2, 2, 2, 2, 2, 2, 2]
     """
     check_seed(seed)
+    check_labels("pool.labels", pool.labels)
     classes, counts = np.unique(pool.labels[pool.labels != STRANGER], return_counts=True)
     if not len(classes) or counts.min() < 2:
         reject("pool.labels", pool.labels, "those with two examples or more of each class")

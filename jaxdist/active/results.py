@@ -12,7 +12,7 @@ class Paired(NamedTuple):
     Attributes:
         mean: of the differences.
         error: the standard error of that mean; NaN of one seed.
-        better: the share of seeds on which it gives more.
+        better: the share of seeds on which it gives more; NaN if a seed has no result.
     """
 
     mean: float
@@ -70,4 +70,5 @@ def paired(ours: ArrayLike, theirs: ArrayLike) -> Paired:
         raise ValueError(f"shapes {a.shape} and {b.shape}: allowed are [S] for both")
     apart = a - b
     error = apart.std(ddof=1) / np.sqrt(len(apart)) if len(apart) > 1 else np.nan
-    return Paired(float(apart.mean()), float(error), float((apart > 0).mean()))
+    better = np.heaviside(apart, 0).mean()
+    return Paired(float(apart.mean()), float(error), float(better))

@@ -6,6 +6,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist import uncertainty
+from jaxdist.trees import wide
 
 
 def entropy(probs: jax.Array) -> jax.Array:
@@ -81,4 +82,4 @@ def margin(probs: jax.Array) -> jax.Array:
 def _checked(probs: Any) -> jax.Array:
     if probs.ndim < 2 or probs.shape[-1] < 2:
         raise ValueError(f"probs of shape {list(probs.shape)}: allowed are [..., N, C] with C >= 2")
-    return jnp.asarray(probs, jnp.promote_types(probs.dtype, jnp.float32))
+    return wide(jnp.asarray(probs))

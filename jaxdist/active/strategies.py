@@ -7,9 +7,10 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from jaxdist.active import gaussians, greedy, pareto, scores
+from jaxdist.active import gaussians, greedy, outputs, pareto, scores
 from jaxdist.active.perturb import Per
 from jaxdist.checks import check_choice, check_integer, check_least, reject
+from jaxdist.trees import wide
 from jaxdist.uncertainty import decompose
 
 STRANGER = -1
@@ -68,6 +69,8 @@ class Strategy(NamedTuple):
 def choose(strategy: Strategy, view: View, k: int) -> np.ndarray:
     """Asks a strategy, and checks the question and the answer.
 
+    Warns if the model's outputs are the same for all allowed examples.
+
     Args:
         strategy: one of `STRATEGIES`, or one's own.
         view: of the pool; with a leading axis S in every field, of S pools of the same size.
@@ -78,7 +81,8 @@ def choose(strategy: Strategy, view: View, k: int) -> np.ndarray:
 
     Raises:
         ValueError: if the view lacks what the strategy needs, fewer than k examples are allowed, or
-            the strategy gives others than k different allowed ones.
+            the strategy gives others than k different allowed ones; if an allowed example has
+            outputs that are not finite, or `probs` or `committee` that are not probabilities.
 
     Example:
         >>> from jaxdist.active import entropy
@@ -91,12 +95,13 @@ def choose(strategy: Strategy, view: View, k: int) -> np.ndarray:
         raise ValueError(f"view.{missing[0]}=None: allowed is what {strategy.name} needs")
     allowed = np.asarray(view.allowed)
     check_integer("k", k, 1, int(allowed.sum(-1).min()), ", the examples that are allowed")
+    outputs.check(view, strategy.needs, k, strategy.name)
     select = strategy.select
     if allowed.ndim > 1:
         select = jax.vmap(select, in_axes=(0, None))
     chosen = np.asarray(select(view, k))
     for own, may in zip(np.atleast_2d(chosen), np.atleast_2d(allowed), strict=True):
-        if own.shape != (k,) or len({*own.tolist()}) < k or not may[own].all():
+        if own.shape != (k,) or len({*own.tolist()}) < k or not np.isin(own, may.nonzero()).all():
             wanted = f"{k} different examples of those that are allowed"
             reject(f"{strategy.name}: select(view, k)", own, wanted)
     return chosen
@@ -140,7 +145,7 @@ def bald(*, num: int = 20) -> Strategy:
     check_integer("num", num, 2)
 
     def select(view, k):
-        disagreement = decompose(view.committee, normalize=False).epistemic
+        disagreement = decompose(wide(view.committee), normalize=False).epistemic
         return greedy.top(disagreement, k, view.allowed)
 
     return _strategy(f"bald({num=})", select, committee={"num": num})

@@ -67,7 +67,7 @@ def test_rounds(whole):
     assert [{*line} for line in times] == [{"step", "fit", "jaxdist_format"}] + 4 * [
         {"step", "look", "select", "fit"}
     ]
-    assert learners.make_fit(LEARNER)._cache_size() == 1  # compiled once for all rounds
+    assert learners.make_fit(LEARNER, losses=True)._cache_size() == 1  # one for all rounds
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from jaxdist.active import STRATEGIES, Strategy, View, choose
 from jaxdist.names import make_one
-from tests.active.views import POOLS, C, D, K, N, each, views
+from tests.active.views import C, D, K, N, each, views
 from tests.oracles import active as oracles
 
 CASES = {name: make() for name, make in STRATEGIES.items()}
@@ -60,7 +60,10 @@ def test_k_different_allowed_examples_come_back(name, seed, labelled, broken):
             features=fill(view.features, 0),
             deviations=fill(view.deviations, np.nan),
         )
-    assert choose(CASES[name], view, K).shape == (POOLS, K)
+    found = jax.vmap(CASES[name].select, in_axes=(0, None))(view, K)  # `choose` refuses NaN
+    for own, allowed in zip(np.asarray(found), view.allowed, strict=True):
+        assert len({*own.tolist()}) == K
+        assert allowed[own].all()
 
 
 def test_what_a_strategy_needs_is_asked_for_by_name():
