@@ -234,7 +234,13 @@ class Rounds(Way):
         new = line["left_out"][0] - before.get("left_out", [0])[0]
         if not new:
             return []
-        return [f"left out {new} of the clients' replies: {self.algorithm.wrong}"]
+        said = [f"left out {new} of the clients' replies: {self.algorithm.wrong}"]
+        if "sends" not in line and line["left_out"][0] == line.get("uploads"):  # no chains
+            said.append(
+                "every client update so far was discarded, so the model has learnt nothing; "
+                "lower the learning rate or check the data"
+            )
+        return said
 
     def make_advance(self, run: Run, traffic: Traffic, step: Step, feed: Feed) -> Advance:
         """Compiles the round."""

@@ -146,11 +146,13 @@ def test_the_command_refuses_noise_with_weighted_sampling(tmp_path, capsys):
 
 
 @pytest.mark.slow
-def test_the_command_reports_epsilon(tmp_path):
-    train.main([*WORDS, "--workdir", str(tmp_path)])
+def test_the_command_reports_epsilon(tmp_path, capsys):
+    train.main([*WORDS, "--federated.delta", "1e-4", "--workdir", str(tmp_path)])
     summary = json.loads((tmp_path / "summary.json").read_text())
-    expected = epsilon(2, clients=30, cohort=10, noise=4.0, delta=1e-5)
-    assert (summary["epsilon"], summary["delta"]) == (expected, 1e-5)
+    expected = epsilon(2, clients=30, cohort=10, noise=4.0, delta=1e-4)
+    assert (summary["epsilon"], summary["delta"]) == (expected, 1e-4)
+    said = capsys.readouterr().out  # in the last progress line, and in the final report
+    assert said.count(f"epsilon {expected:.4g} at delta 0.0001") == 2
 
 
 def test_a_stored_run_with_noise_and_weighted_sampling_can_be_built():

@@ -111,6 +111,8 @@ def test_what_was_left_out_is_said_with_the_reason():
     why = "not finite, or U - F is below zero by more than rounding"
     left_out = [[f"left out {n} of the clients' replies: {why}"] for n in (2, 3)]
     assert said == [[], left_out[0], [], left_out[1]]
+    assert way.warnings(lines[1] | {"uploads": 3}, {}) == left_out[0]
+    assert "the model has learnt nothing" in way.warnings(lines[1] | {"uploads": 2}, {})[1]
 
 
 def test_rounds_of_any_cohorts_share_a_program():
