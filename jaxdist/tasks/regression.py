@@ -28,6 +28,10 @@ def regression(
         loss = mean e(f(x) - y);  e(d) = d^2, |d|, or Huber's with its corner at 1
         r2 = 1 - sum_k mean (f_k - y_k)^2 / sum_k var y_k
 
+    If the data set has a `target_mean` and `target_std`, as a `table` does, f is
+    target_mean + target_std * model(x) and the loss takes d / target_std. Predictions, RMSE and MAE
+    are then in the units of the targets.
+
     Args:
         model: gives outputs `[B, K]`, K being the data set's `num_classes`.
         dataset: whose `mean` and `std` normalise the inputs.
@@ -45,8 +49,12 @@ def regression(
     errors = {"squared": jnp.square, "absolute": jnp.abs, "huber": optax.huber_loss}
     of = lookup(errors, error, "error:")
 
+    if is_raw := bool(dataset.target_std):
+        model = _in_target_units(model, dataset)
+
     def loss(outputs, y):
-        return of(outputs - _like(y, outputs)).mean()
+        apart = outputs - _like(y, outputs)
+        return of(apart / _along_last(dataset.target_std, apart) if is_raw else apart).mean()
 
     @functools.cache
     def origin() -> np.ndarray:
@@ -63,6 +71,22 @@ def regression(
         return squares | {"absolute": jnp.abs(apart), "y": y}
 
     return supervised(model, dataset, loss, loss, measure, R2, report=report)
+
+
+def _in_target_units(model: Model, dataset: Dataset) -> Model:
+    """The model with its standardised outputs converted to the units of the targets."""
+
+    def apply(*args, **kwargs):
+        outputs, state = model.apply(*args, **kwargs)
+        mean, std = (_along_last(v, outputs) for v in (dataset.target_mean, dataset.target_std))
+        return mean + std * outputs.astype(jnp.float32), state
+
+    return model._replace(apply=apply)
+
+
+def _along_last(values: tuple[float, ...], like: jax.Array) -> jax.Array:
+    """One value for each output, shaped to broadcast against `like`."""
+    return jnp.asarray(values, jnp.float32).reshape((1,) * (like.ndim - 1) + (-1,))
 
 
 def report(means: dict[str, np.ndarray], count: int) -> dict[str, float]:
