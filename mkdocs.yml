@@ -21,6 +21,7 @@ nav:
       - Choosing a rule: which_rule.md
   - Guides:
       - Your own data: own_data.md
+      - Train on a table: tables.md
       - Your own training loop: own_chain.md
       - Your own task: own_task.md
       - Pretrained models and export: start_and_end.md
