@@ -54,7 +54,7 @@ def warn(now: Progress, diverged: np.ndarray, seeds: Sequence[int], file: Path |
         return
     where = ", ".join(
         f"seed {seeds[row]} (row {row}) in task {failed[row].argmax() // now.curve.shape[2]}"
-        for row in np.flatnonzero(failed.any(1))
+        for row in np.flatnonzero(failed.any(1)).tolist()
     )
     if diverged.any():
         text = (

@@ -56,6 +56,13 @@ def is_complete(identity: Mapping[str, Any] | None) -> bool:
     return {"data", "method"} <= identity["arguments"].keys() and "model" in identity["probes"]
 
 
+def had_noisy_targets(identity: Mapping[str, Any]) -> bool:
+    """Whether jaxdist 0.2.0 may have trained this run on replay targets with dropout noise."""
+    probes, method = identity["probes"], identity["arguments"].get("method")
+    has_dropout = probes.get("model") != probes.get("model in training")
+    return has_dropout and method in (None, "derpp", "dgr", "lgr")
+
+
 def _method(method: str | Method) -> dict[str, Any]:
     if not isinstance(method, str):
         return {}

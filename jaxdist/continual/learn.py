@@ -14,7 +14,7 @@ import optax
 from jaxdist.checks import check_seed, local_path
 from jaxdist.continual import divergence
 from jaxdist.continual.fingerprints import differences
-from jaxdist.continual.identity import describe, is_complete
+from jaxdist.continual.identity import describe, had_noisy_targets, is_complete
 from jaxdist.continual.methods import Learner, Method
 from jaxdist.continual.program import Program, make_program
 from jaxdist.continual.saved import Progress, Stored, as_tree, load, of_another_run, write
@@ -226,6 +226,14 @@ def _checked(
         begins_alike = again.done > 1 or _near(old[:, :3], new[:, :3], 1e-3)
         as_stiff = _near(saved.stiffness[:, task], again.stiffness[:, task], _DRIFT)
         if not (begins_alike and _near(old, new, _DRIFT) and as_stiff):
+            alike = _near(saved.losses[:, 0, 0, 0], again.losses[:, 0, 0, 0], 1e-3)
+            if stored.identity is None and had_noisy_targets(identity) and alike:
+                warnings.warn(
+                    f"{path} is resumed, but only its first step could be verified: jaxdist 0.2.0 "
+                    f"computed the targets of derpp, dgr and lgr with dropout",
+                    stacklevel=3,
+                )
+                return saved
             raise of_another_run(path, f"repeating task {task} gives other results", override)
     return again if again.done == saved.done else saved
 

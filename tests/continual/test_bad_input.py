@@ -123,6 +123,18 @@ def test_targets_and_features_have_no_dropout(monkeypatch):
     assert loss == pytest.approx(np.log(1 + np.e))  # the teacher says 1 for all, as do the labels
 
 
+@pytest.mark.slow
+def test_a_file_with_the_noisy_targets_of_an_earlier_release_resumes(tmp_path):
+    file, model = tmp_path / "file.npz", models.mlp((4,), 6, widths=(2,), dropout=0.5)
+    arguments = model, problems.stream(), "derpp(capacity=4)", problems.OPTIMIZER
+    learn = functools.partial(continual.learn, *arguments, steps=2, batch_size=3, file=file)
+    wanted, leaves = learn(), saved.load(file).leaves
+    leaves[-3][..., 1:] *= 1.2  # the losses, from the first step that replays
+    saved.write(file, leaves, "of 0.2.0")
+    with pytest.warns(UserWarning, match="only its first step could be verified"):
+        np.testing.assert_array_equal(learn().seconds, wanted.seconds)
+
+
 @pytest.mark.parametrize("name", continual.STREAMS)
 def test_float_images_reach_the_model_as_bytes_do(name):
     moments = {"mean": (0.5,), "std": (0.25,)}
