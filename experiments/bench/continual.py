@@ -142,7 +142,9 @@ def show(found: dict[str, dict[str, dict[str, Any]]]) -> None:
 
 def write(stream: continual.Stream, epochs: int, folder: Path) -> None:
     """The examples and the setting for the other side."""
-    flat = lambda x: np.asarray(normalize(x, stream.mean, stream.std)).reshape(*x.shape[:2], -1)
+    flat = lambda x: np.asarray(normalize(x, stream.mean, stream.std, stream.scale)).reshape(
+        *x.shape[:2], -1
+    )
     labels = lambda y: y.astype(np.int64)
     examples = {"x": flat(stream.x), "y": labels(stream.y)}
     examples |= {"test_x": flat(stream.test_x), "test_y": labels(stream.test_y)}

@@ -200,7 +200,7 @@ def tuned(
     with warnings.catch_warnings():  # of strengths that are too large, which lose
         warnings.simplefilter("ignore", UserWarning)
         result = train(args, held, method, seeds, strengths=strengths, file=file)
-    best = strengths[metrics.accuracy(result.R).argmax()]
+    best = strengths[np.nan_to_num(metrics.accuracy(result.R), nan=-1).argmax()]
     given = ", ".join(f"{k}={v!r}" for k, v in {**options, "strength": best}.items())
     return f"{name}({given})", best
 

@@ -77,7 +77,10 @@ def main(argv: Sequence[str] | None = None) -> None:
         check_integer("--window", args.window, 1, steps, ", the batches of a visit")
         model, chooser = (mlp(stream.x.shape[2:], n, widths=(100, 100)) for n in (2, EXPERTS))
         real = np.arange(stream.test_y.shape[1]) < stream.test_sizes[:, None]
-        tests = normalize(stream.test_x, stream.mean, stream.std), np.where(real, stream.test_y, -1)
+        tests = (
+            normalize(stream.test_x, stream.mean, stream.std, stream.scale),
+            np.where(real, stream.test_y, -1),
+        )
         end, found, every, columns = make_end(model, chooser, *tests), {}, {}, []
         for warmup in (10, 0):
             name = f"warm-up {warmup}"
@@ -97,7 +100,7 @@ def follow(
     """Trains the experts of each seed on the visits, of so many batches each."""
     tasks = np.repeat(VISITS, steps)
     rows = np.stack([batches(stream.sizes, steps, seed) for seed in seeds])
-    x, y = normalize(stream.x, stream.mean, stream.std), jnp.asarray(stream.y)
+    x, y = normalize(stream.x, stream.mean, stream.std, stream.scale), jnp.asarray(stream.y)
 
     def step(carry, now):
         experts, active, used = carry

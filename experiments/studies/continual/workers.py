@@ -78,7 +78,9 @@ def make_learn(
         optimizer = optax.chain(cl.add_penalty(kind, strength=DCO, clip_norm=1.0), OPTIMIZER)
     tx = rules.compose(optimizer, chosen.factory, workers.axis, **chosen.options())
     model = mlp(stream.x.shape[2:], stream.outputs, widths=(100, 100), bias=False)
-    x, test_x = (normalize(x, stream.mean, stream.std) for x in (stream.x, stream.test_x))
+    x, test_x = (
+        normalize(x, stream.mean, stream.std, stream.scale) for x in (stream.x, stream.test_x)
+    )
     logits = lambda params, x: model.apply(params, {}, x, True)[0]
     num = int(stream.sizes[0])
     steps = epochs * (num // (WORKERS * BATCH))
