@@ -157,8 +157,7 @@ def _raise_if_diverged(folder: Path, run: "Run") -> None:
     """Raises the `DivergedError` of an earlier attempt at this very run, which would only recur."""
     from jaxdist.training import record
 
-    error = record.divergence(folder)
-    if error is not None and record.began_as(folder, run):
+    if record.began_as(folder, run) and (error := record.divergence(folder)) is not None:
         raise error
 
 

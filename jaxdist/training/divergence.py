@@ -18,7 +18,7 @@ class DivergedError(ArithmeticError):
     Attributes:
         workdir: the run's folder.
         step: the step at which this was noticed.
-        checkpoint: the step of the last finite checkpoint; None if there is none.
+        checkpoint: the step of the last finite checkpoint; None if none is known.
     """
 
     def __init__(self, workdir: Path, step: int, checkpoint: int | None):
@@ -32,7 +32,7 @@ class DivergedError(ArithmeticError):
             f"a new --workdir"
         )
         if self.checkpoint is None:
-            return f"{message}. There is no finite checkpoint"
+            return message
         folder = shlex.quote(str(self.workdir))
         how = f"add --start {folder}"
         if jax.process_count() > 1:

@@ -241,8 +241,12 @@ class _Loop:
         with self.log.pause():
             keep = self.statistics.update
             result = self._evaluation(self.state, between=between, reestimated=keep)
-            if logged:
-                self.log.evaluation(self.done, result)
+            try:
+                if logged:
+                    self.log.evaluation(self.done, result)
+            except OSError:
+                self.checkpoints.wait()  # on a full disk, its error says where the run resumes
+                raise
         self.check()
         if not self._ends(result):
             self._stop_if_asked()

@@ -235,7 +235,7 @@ def divergence(workdir: str | Path) -> DivergedError | None:
 def began_as(workdir: Path, run: Run) -> bool:
     """Whether the last attempt in a folder had exactly this configuration and data."""
     config = (read_config(workdir / CONFIG) or {}).get("config")
-    return config == run.description and not _changed_data(workdir, run, config)
+    return config == run.description and not _changed_data(workdir, run, run.description)
 
 
 def finished(workdir: str | Path, run: Run) -> dict[str, Any] | None:

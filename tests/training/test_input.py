@@ -111,7 +111,8 @@ class Failing:
 
 def test_what_a_source_raises_ends_the_run_at_its_step(tmp_path):
     dataset = few_digits()
-    dataset = dataclasses.replace(dataset, train=Failing(dataset.train, 3))
+    failing = Failing(dataset.train, 1 + 3)  # the fingerprint's sample, then three steps
+    dataset = dataclasses.replace(dataset, train=failing)
     run = linear_run("local_sgd", {"period": 4}, dataset=dataset, log_every=1)
     with pytest.raises(OSError, match=r"/photos/7\.jpg") as caught:
         train(run, tmp_path, progress=False)
