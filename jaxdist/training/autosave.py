@@ -54,6 +54,7 @@ class Autosave:
         self._first: tuple[int, float] | None = None  # step and time, after compiling
         self._deadline = math.inf
         self._announced = 0
+        self._warm = False  # the first save is slow for importing and compiling
 
     def due(self, done: int) -> bool:
         """Whether to save at this step; every process calls it after every advance."""
@@ -76,5 +77,6 @@ class Autosave:
         """Starts the next interval, after any save that held up training for `took` seconds."""
         if self._first is not None:
             now = self._clock()
-            interval = max(now - self._first[1], PAYBACK * took, FIRST)
+            interval = max(now - self._first[1], PAYBACK * took * self._warm, FIRST)
             self._deadline = now + min(interval, self._longest)
+        self._warm = True

@@ -323,8 +323,9 @@ def test_wrong_folders_are_named(tmp_path, capsys):
     folder = make(tmp_path / "run")
     fails(capsys, "out=None", str(folder), str(folder))
     fails(capsys, "is a folder", str(folder), "--out", str(tmp_path))
-    fails(capsys, "No such file", str(folder), "--out", str(tmp_path / "none" / "page.html"))
     assert sorted(path.name for path in tmp_path.iterdir()) == ["run"]
+    written(folder, out=tmp_path / "new" / "page.html")
+    assert (tmp_path / "new" / "page.html").is_file()
 
 
 def test_only_a_page_is_replaced(tmp_path, capsys):

@@ -448,7 +448,7 @@ def test_list_shows_every_config(capsys):
 
 def test_every_option_of_every_factory_is_documented():
     """What has no line in the Args section has no help on the command line."""
-    needed = dict.fromkeys(("path", "name", "column"), "x")
+    needed = dict.fromkeys(("path", "name", "column", "label"), "x")
     needed |= {"size": 8, "transition_steps": 9, "sigma": 1.0}
     for slot, table in SLOTS.items():
         for name, factory in table.items():

@@ -129,8 +129,10 @@ def test_a_slow_save_postpones_the_next_early_one():
     clock = itertools.count()
     timer = Autosave(300, clock=lambda: next(clock))
     assert [timer.due(1), timer.due(2)] == [False, True]
+    timer.saved(took=2.0)  # the first does not count
+    assert [timer.due(3), timer.due(4)] == [False, True]
     timer.saved(took=2.0)
-    assert [timer.due(step) for step in range(3, 30)].index(True) == 19
+    assert [timer.due(step) for step in range(5, 30)].index(True) == 19
 
 
 def test_runs_save_by_the_clock_unless_they_save_only_at_the_end(tmp_path):
