@@ -4,20 +4,17 @@ A rule goes last in an `optax.chain`, after the local optimizer; `average_gradie
 `RULES` names them all, with what programs must know of each.
 """
 
-import warnings
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Sequence
 from typing import Any
 
 import jax
 import jax.numpy as jnp
-import numpy as np
 import optax
 
 from jaxdist._compat import rules as old_rules
 from jaxdist.collectives import Axis
 from jaxdist.names import lookup
-from jaxdist.rules import averaging, diagnostics, grawa, leader
+from jaxdist.rules import averaging, grawa, leader
 from jaxdist.rules.al_dsgd import al_dsgd
 from jaxdist.rules.averaging import (
     average_gradients,
@@ -34,14 +31,15 @@ from jaxdist.rules.grawa import lgrawa, mgrawa
 from jaxdist.rules.leader import lsgd
 from jaxdist.rules.matcha import matcha
 from jaxdist.rules.noloco import noloco
+from jaxdist.rules.order import check_order, is_rule
 from jaxdist.rules.outer import diloco, slowmo
 from jaxdist.rules.overlap import overlap_local_sgd
 from jaxdist.rules.push_pull import dppf
 from jaxdist.rules.push_sum import sgp
+from jaxdist.rules.readings import center, metrics
 from jaxdist.rules.reset import reset_every
 from jaxdist.rules.row import Rule
 from jaxdist.rules.streaming import streaming_diloco
-from jaxdist.trees import path_name
 
 RULES: dict[str, Rule] = {
     "average_gradients": Rule(average_gradients, first=True),
@@ -184,115 +182,3 @@ def communicate(
     return params, jax.tree.map(
         lambda n, old: n if is_rule(n) else old, new, state, is_leaf=is_rule
     )
-
-
-def is_rule(state: Any) -> bool:
-    """Whether this part of an optimizer state is a rule's, as `rules.base.State` describes it."""
-    return isinstance(state, tuple) and {"count", "metrics"} <= {*getattr(state, "_fields", ())}
-
-
-def metrics(state: optax.OptState) -> dict[str, jax.Array]:
-    """What the rules in an optimizer state report of their last sync.
-
-    Args:
-        state: the state of a chain, of one worker or stacked.
-
-    Returns:
-        Arrays by name, as "weight", "center_distance", "leader"; of a tree, one for each leaf, as
-        "weight/dense/kernel". Zeros (or a leader of -1) before the first sync. What a second rule
-        of the chain has under the same name is "weight (2)".
-
-    Warns:
-        UserWarning: if a transformation comes after a rule, or `optax.MultiSteps` is around one.
-            For a stacked state outside `jit`, also if the GRAWA weights have concentrated on a few
-            workers.
-    """
-    check_order(state)
-    values = {}
-    for tree in _fields(state, "metrics"):
-        for path, value in jax.tree_util.tree_leaves_with_path(tree):
-            name, number = path_name(path), 1
-            while (unique := name if number == 1 else f"{name} ({number})") in values:
-                number += 1
-            values[unique] = value
-    if _on_this_host(values) and _is_stacked(state):
-        for problem in diagnostics.problems(values):
-            warnings.warn(problem, stacklevel=2)
-    return values
-
-
-def check_order(state: optax.OptState) -> None:
-    """Looks at where rules stand in a chain, as its state shows it.
-
-    Warns:
-        UserWarning: if a transformation comes after a rule, which then works on what is not yet the
-            change of the parameters; or if `optax.MultiSteps` is around one, where it communicates
-            at every micro-step and the extra argument `step` is wrong.
-
-    Example:
-        >>> import warnings, jax.numpy as jnp, jaxdist, optax
-        >>> tx = optax.chain(jaxdist.rules.local_sgd("w"), optax.adam(0.1))
-        >>> with warnings.catch_warnings(record=True) as caught:
-        ...     warnings.simplefilter("always")
-        ...     jaxdist.rules.check_order(tx.init(jnp.ones(3)))
-        >>> str(caught[0].message)[:39]
-        'a transformation comes after a rule, so'
-    """
-    parts = jax.tree.leaves(state, is_leaf=lambda s: s is not state and isinstance(s, tuple))
-    parts = [part for part in parts if isinstance(part, tuple)]
-    ruled = [_holds_rule(part) for part in parts]
-    last = [_holds_rule(part, last=True) for part in parts]
-    if type(state) is tuple and any(before and not after for before, after in pairwise(last)):
-        warnings.warn(
-            "a transformation comes after a rule, so that workers will not agree on the parameters;"
-            " a rule goes last in a chain: optax.chain(optimizer, rule), as rules.compose does",
-            stacklevel=3,
-        )
-    if isinstance(state, optax.MultiStepsState) and any(ruled):
-        warnings.warn(
-            "optax.MultiSteps is around a rule, which then communicates at every micro-step of a "
-            "step that is due; leave out step=..., which would count micro-steps, or accumulate "
-            "gradients before the chain",
-            stacklevel=3,
-        )
-    for part in parts:
-        if not is_rule(part):
-            check_order(part)
-
-
-def center(state: optax.OptState) -> optax.Params | None:
-    """The centre that a rule in an optimizer state keeps, or None.
-
-    EASGD's has a memory; that of MGRAWA and LGRAWA is the weighted mean of the last sync, and kept
-    only with prox > 0.
-    """
-    return next((c for c in _fields(state, "center") if jax.tree.leaves(c)), None)
-
-
-def _on_this_host(tree: Any) -> bool:
-    """Whether all values can be read here: none is traced, described or on another host."""
-    return all(
-        isinstance(x, np.ndarray | np.generic)
-        or (
-            isinstance(x, jax.Array)
-            and not isinstance(x, jax.core.Tracer)
-            and x.is_fully_addressable
-        )
-        for x in jax.tree.leaves(tree)
-    )
-
-
-def _is_stacked(state: Any) -> bool:
-    return any(np.ndim(r.count) == 1 for r in jax.tree.leaves(state, is_leaf=is_rule) if is_rule(r))
-
-
-def _holds_rule(state: Any, last: bool = False) -> bool:
-    parts = filter(is_rule, jax.tree.leaves(state, is_leaf=is_rule))
-    return any(not last or getattr(rule, "last", True) for rule in parts)
-
-
-def _fields(state: Any, name: str) -> Iterator[Any]:
-    has = lambda s: isinstance(s, tuple) and name in getattr(s, "_fields", ())
-    for part in jax.tree.leaves(state, is_leaf=has):
-        if has(part):
-            yield getattr(part, name)
