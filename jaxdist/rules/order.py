@@ -55,3 +55,7 @@ def check_order(state: optax.OptState) -> None:
 def _holds_rule(state: Any, last: bool = False) -> bool:
     parts = filter(is_rule, jax.tree.leaves(state, is_leaf=is_rule))
     return any(not last or getattr(rule, "last", True) for rule in parts)
+
+
+def check_update(state: optax.OptState) -> None:
+    """Warns about the transformations around the rule whose `update` is running."""
