@@ -164,16 +164,23 @@ def test_processes_are_one(together, alone):
 
 @pytest.mark.slow
 def test_a_process_reads_what_its_devices_hold(together, alone):
-    """Each of these examples once, and no others; together they read what one process reads."""
+    """Each of these examples once, and no others; together they read what one process reads.
+
+    Process 0 also reads the sample of the data's fingerprint: to record it at each start, and to
+    compare it before resuming.
+    """
     processes, folder = together
+    sample = np.linspace(0, len(few_digits().train) - 1, 32).round().astype(int).tolist()
     for name in names(processes):
-        needed = batches(name)
+        needed, samples = batches(name), sample * (1 if name in RUNS else 3)
         asked = [note["asked"] for note in notes(folder, name, processes)]
         for i, own in enumerate(asked):
             held = [batch.reshape(processes, -1)[i] for batch in needed]
-            assert own == np.sort(held, axis=None).tolist()
+            assert own == sorted(np.ravel(held).tolist() + samples * (i == 0))
         (whole,) = notes(alone, name, 1)
-        assert whole["asked"] == np.sort(needed, axis=None).tolist() == sorted(chain(*asked))
+        assert (
+            whole["asked"] == sorted(np.ravel(needed).tolist() + samples) == sorted(chain(*asked))
+        )
 
 
 @pytest.mark.slow
