@@ -1,25 +1,81 @@
-"""Where rules stand in a chain, as its state shows it, and warnings about wrong orders."""
+"""Warnings about transformations that undo or distort a sync, given where they stand."""
 
-import warnings
-from itertools import pairwise
+from collections import OrderedDict
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import jax
 import optax
 
+from jaxdist.rules import enclosing
+
+RESCALING = ("scale", "clip", "add_", "trace", "ema", "apply_every", "reduce_on_plateau")
+"""Prefixes of the names of optax transformations that change the size of an update."""
+
+_OWN_COPY = {
+    optax.contrib.ScheduleFreeState: "a schedule-free optimizer",
+    optax.contrib.COCOBState: "COCOB",
+    optax.contrib.MadgradState: "MADGRAD",
+}
+_AFTER = (
+    "a transformation comes after a rule, so that workers will not agree on the parameters;"
+    " a rule goes last in a chain: optax.chain(optimizer, rule), as rules.compose does"
+)
+_MULTI_STEPS = (
+    "optax.MultiSteps is around a rule, which then communicates at every micro-step of a step that "
+    "is due, and syncs at the wrong steps if step= counts micro-steps. Wrap only the optimizer, "
+    "and give the period in micro-steps: rules.compose(optax.MultiSteps(optimizer, k), rule, axis, "
+    "period=k * period)"
+)
+_IF_FINITE = (
+    "optax.apply_if_finite is around a rule. A worker that skips a step would miss the collective, "
+    "which hangs on several devices. Wrap only the optimizer: "
+    "rules.compose(optax.apply_if_finite(optimizer, n), rule, axis)"
+)
+_RESCALED = (
+    "optax.contrib.{0} is around a rule and rescales its syncs, so workers will not agree on the "
+    "parameters. {1}"
+)
+_REMEDY = "Use the rule 'average_gradients', or rules.compose(..., reset_inner=True)"
+# By optax's name: the wrapper's state, the warning, and whether `average_gradients` is affected.
+_AROUND = {
+    "MultiSteps": (optax.MultiStepsState, _MULTI_STEPS, True),
+    "apply_if_finite": (optax.ApplyIfFiniteState, _IF_FINITE, True),
+    "schedule_free": (
+        optax.contrib.ScheduleFreeState,
+        _RESCALED.format("schedule_free", f"Put the schedule-free optimizer first. {_REMEDY}"),
+        False,
+    ),
+    "mechanize": (
+        optax.contrib.MechanicState,
+        _RESCALED.format("mechanize", "Wrap only the optimizer"),
+        False,
+    ),
+}
+
 
 def is_rule(state: Any) -> bool:
     """Whether this part of an optimizer state is a rule's, as `rules.base.State` describes it."""
-    return isinstance(state, tuple) and {"count", "metrics"} <= {*getattr(state, "_fields", ())}
+    named = isinstance(state, tuple) and {"count", "metrics"} <= {*getattr(state, "_fields", ())}
+    return named and isinstance(state.metrics, Mapping)
+
+
+def holds_rule(state: Any, last: bool = False) -> bool:
+    """Whether an optimizer state contains a rule; with `last`, one that must end its chain."""
+    parts = filter(is_rule, jax.tree.leaves(state, is_leaf=is_rule))
+    return any(not last or getattr(rule, "last", True) for rule in parts)
 
 
 def check_order(state: optax.OptState) -> None:
-    """Looks at where rules stand in a chain, as its state shows it.
+    """Checks an optimizer state for transformations that undo or distort a sync.
+
+    The `init` of `compose` and `rules.metrics` call this, and a rule's `update` detects most of the
+    same mistakes by itself.
 
     Warns:
-        UserWarning: if a transformation comes after a rule, which then works on what is not yet the
-            change of the parameters; or if `optax.MultiSteps` is around one, where it communicates
-            at every micro-step and the extra argument `step` is wrong.
+        UserWarning: if a transformation comes after a rule; if `MultiSteps`, `apply_if_finite`,
+            `schedule_free` or `mechanize` is around a rule; or if the optimizer before a rule
+            recomputes the parameters from its own state (schedule-free, COCOB, MADGRAD).
 
     Example:
         >>> import warnings, jax.numpy as jnp, jaxdist, optax
@@ -30,32 +86,62 @@ def check_order(state: optax.OptState) -> None:
         >>> str(caught[0].message)[:39]
         'a transformation comes after a rule, so'
     """
-    parts = jax.tree.leaves(state, is_leaf=lambda s: s is not state and isinstance(s, tuple))
-    parts = [part for part in parts if isinstance(part, tuple)]
-    ruled = [_holds_rule(part) for part in parts]
-    last = [_holds_rule(part, last=True) for part in parts]
-    if type(state) is tuple and any(before and not after for before, after in pairwise(last)):
-        warnings.warn(
-            "a transformation comes after a rule, so that workers will not agree on the parameters;"
-            " a rule goes last in a chain: optax.chain(optimizer, rule), as rules.compose does",
-            stacklevel=3,
-        )
-    if isinstance(state, optax.MultiStepsState) and any(ruled):
-        warnings.warn(
-            "optax.MultiSteps is around a rule, which then communicates at every micro-step of a "
-            "step that is due; leave out step=..., which would count micro-steps, or accumulate "
-            "gradients before the chain",
-            stacklevel=3,
-        )
-    for part in parts:
-        if not is_rule(part):
-            check_order(part)
-
-
-def _holds_rule(state: Any, last: bool = False) -> bool:
-    parts = filter(is_rule, jax.tree.leaves(state, is_leaf=is_rule))
-    return any(not last or getattr(rule, "last", True) for rule in parts)
+    for problem in dict.fromkeys(_problems(state)):
+        enclosing.warn(problem)
 
 
 def check_update(state: optax.OptState) -> None:
-    """Warns about the transformations around the rule whose `update` is running."""
+    """Warns about the transformations around the rule whose `update` is running.
+
+    Args:
+        state: the rule's own state.
+    """
+    around, last = enclosing.surroundings(), getattr(state, "last", True)
+    problems = [
+        message
+        for name, (_, message, always) in _AROUND.items()
+        if name in around.wrappers and (always or last)
+    ]
+    if last:
+        problems += _own_copies([stage.state for stage in around.before])
+        later = (n for stage in around.after for n in enclosing.names(stage.update, masked=False))
+        if any(name.startswith(RESCALING) for name in later):
+            problems.append(_AFTER)
+    for problem in dict.fromkeys(problems):
+        enclosing.warn(problem)
+
+
+def _problems(state: Any) -> Iterator[str]:
+    if is_rule(state) or not holds_rule(state):
+        return
+    parts = _parts(state)
+    if type(state) in (tuple, OrderedDict):  # of optax.chain and optax.named_chain
+        parts = [p for p in parts if not isinstance(p, optax.SnapshotState | optax.MonitorState)]
+        ruled = [i for i, part in enumerate(parts) if holds_rule(part, last=True)]
+        if ruled:
+            yield from _own_copies(parts[: ruled[-1]])
+            if len(ruled) < len(parts) - ruled[0]:
+                yield _AFTER
+    for kind, message, always in _AROUND.values():
+        if isinstance(state, kind) and holds_rule(state, last=not always):
+            yield message
+    for part in parts:
+        yield from _problems(part)
+
+
+def _own_copies(state: Any) -> Iterator[str]:
+    """A warning for each optimizer in this state that would undo a sync."""
+    if name := _OWN_COPY.get(type(state)):
+        yield (
+            f"{name} comes before a rule. It recomputes the parameters from its own state, which "
+            f"is not synced, so each worker undoes the syncs. {_REMEDY}"
+        )
+    elif type(state).__name__ != "ResetEveryState":  # which restarts from the synced parameters
+        for part in _parts(state):
+            yield from _own_copies(part)
+
+
+def _parts(state: Any) -> list[Any]:
+    """The optimizer states directly inside this one."""
+    is_state = lambda node: node is not state and isinstance(node, tuple | OrderedDict)
+    return [part for part in jax.tree.leaves(state, is_leaf=is_state) if is_state(part)]

@@ -128,6 +128,7 @@ def test_every_number_of_a_rule_can_be_injected(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PLAIN)
+@pytest.mark.filterwarnings("ignore:optax.MultiSteps is around a rule")
 def test_inside_multi_steps_nothing_happens_before_the_last_micro_step(name):
     tx = optax.MultiSteps(rules.compose(optax.sgd(0.1), name, "w", **hyper_of(name)), 2)
 
@@ -157,6 +158,7 @@ def test_multi_steps_around_a_rule_are_warned_of(wrapped):
     ] * wrapped
 
 
+@pytest.mark.filterwarnings("ignore:optax.MultiSteps is around a rule")
 def test_accumulated_gradients_count_as_one_step_of_a_rule():
     """`optax.MultiSteps` without `step=`: the rule counts the updates itself, not micro-steps."""
     x = jnp.arange(4.0)
