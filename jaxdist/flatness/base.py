@@ -51,7 +51,8 @@ class Oracle(Protocol):
                 alike, while `key` still gives each its own dropout.
 
         Returns:
-            The loss, a scalar, and the gradient, of the types of `params`.
+            The loss, a scalar, and the gradient, of the types of `params`. It is zero for integer
+            and boolean arrays, and None for keys and for other leaves that cannot have one.
         """
 
 

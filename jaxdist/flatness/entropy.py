@@ -1,5 +1,6 @@
 """Entropy-SGD: descent on the local entropy, whose gradient a short Langevin chain estimates."""
 
+import functools
 from typing import Literal, NamedTuple
 
 import jax
@@ -9,7 +10,7 @@ from jax import lax
 
 from jaxdist.checks import check_between, check_choice
 from jaxdist.collectives import Axis
-from jaxdist.flatness import base, noise
+from jaxdist.flatness import base, noise, order, trainable
 from jaxdist.rules import leaves
 from jaxdist.rules.base import PARTS, check_axis, parts
 from jaxdist.steps import current
@@ -78,6 +79,10 @@ def entropy_sgd(
         ValueError: for a negative number, num_steps < 1, a momentum or decay out of its range, or
             gamma above gamma_max; in `update`, if `grad_fn` or `params` is missing.
 
+    Warns:
+        UserWarning: in `update`, if `optax.MultiSteps` is around it or a transformation before it
+            changes the gradient. Both belong inside `optimizer`.
+
     Example:
         >>> import jax, jax.numpy as jnp, optax
         >>> hyper = {"inner_momentum": 0.0, "gamma": 1.0, "noise_std": 0.0, "decay": 0.0}
@@ -109,10 +114,7 @@ def entropy_sgd(
     def init(params):
         return EntropySGDState(jnp.zeros((), jnp.int32), optimizer.init(params))
 
-    def local_entropy(updates, count, params, /, grad_fn=None, step=None, **_):
-        base.check_given("entropy_sgd", params, grad_fn)
-        updates, params = base.arrays((updates, params))
-        step = current(step, count)
+    def local_entropy(step, updates, params, grad_fn):
         key = base.step_key(seed, axis, step)
         pull = jnp.minimum(gamma_max, gamma * (1.0 + scoping) ** step)
         x = wide(params)
@@ -121,7 +123,7 @@ def entropy_sgd(
         def move(chain, i):
             y, z, m = chain
             at = jax.tree.map(lambda a, p: a.astype(p.dtype), y, params)
-            g = wide(base.arrays(grad_fn(at, i)))
+            g = wide(grad_fn(at, i))
             d = jax.tree.map(lambda g, y, x: g + pull * (y - x), g, y, x)
             m = jax.tree.map(lambda m, d: inner_momentum * m + d, m, d)
             kick = noise.draw(jax.random.fold_in(key, i), temperature, x)
@@ -140,13 +142,17 @@ def entropy_sgd(
     def update(updates, state, params=None, *, only=PARTS, **extra):
         count, inner = state
         if local := parts(only).local:  # otherwise a rule's sync without a step, as in rules.base
-            updates = local_entropy(updates, count, params, **extra)
+            base.check_given("entropy_sgd", params, extra.get("grad_fn"))
+            order.check_update("entropy_sgd", optimizer, inner)
+            method = functools.partial(local_entropy, current(extra.get("step"), count))
+            updates = trainable.estimate(method, updates, params, extra["grad_fn"])
         updates, inner = optimizer.update(updates, inner, params, only=only, **extra)
         return updates, EntropySGDState(count + local, inner)
 
     return optax.GradientTransformationExtraArgs(init, update)
 
 
+@trainable.for_any_leaves
 def entropy_value_and_grad(
     loss: base.Loss,
     *,

@@ -1,5 +1,6 @@
 """LPF-SGD: the gradient of the loss smoothed by Gaussian noise on the weights."""
 
+import functools
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
@@ -9,7 +10,7 @@ import optax
 
 from jaxdist.checks import check_between, check_choice
 from jaxdist.collectives import Axis
-from jaxdist.flatness import base, noise
+from jaxdist.flatness import base, noise, order, trainable
 from jaxdist.flatness.base import LOOPS, NOISE, Loop, Loss, Oracle
 from jaxdist.flatness.noise import SCALES, FilterAxis, Scale
 from jaxdist.rules.base import PARTS, check_axis, may_be_positive, parts
@@ -17,6 +18,7 @@ from jaxdist.steps import current
 from jaxdist.trees import Count, once
 
 
+@trainable.for_any_leaves
 def lpf_value_and_grad(
     loss: Loss,
     *,
@@ -168,6 +170,10 @@ def lpf(
         ValueError: if gamma is negative, num_samples < 1 or, antithetic, odd, `mix` outside [0, 1],
             or an option unknown; in `update`, if `grad_fn` or `params` is missing.
 
+    Warns:
+        UserWarning: in `update`, if `optax.MultiSteps` is around it or a transformation before it
+            changes the gradient. Both belong inside `optimizer`.
+
     Example:
         >>> import jax, jax.numpy as jnp, optax
         >>> tx = lpf(optax.sgd(0.5), gamma=0.01, num_samples=2)
@@ -189,13 +195,10 @@ def lpf(
     def init(params):
         return LPFState(jnp.zeros((), jnp.int32), optimizer.init(params))
 
-    def filtered(updates, count, params, /, grad_fn=None, step=None, **_):
-        base.check_given("lpf", params, grad_fn)
-        updates, params = base.arrays((updates, params))
-        step = current(step, count)
+    def filtered(step, updates, params, grad_fn):
         key = base.step_key(seed, axis, step)
         sample_params = perturbed(params, key, step)
-        sample = lambda i: (None, base.arrays(grad_fn(sample_params(i), i)))
+        sample = lambda i: (None, grad_fn(sample_params(i), i))
         like = (params, updates, key)
         _, grads = base.average(sample, num_samples, loop, updates, like)
         if not may_be_positive(1 - mix):
@@ -205,7 +208,10 @@ def lpf(
     def update(updates, state, params=None, *, only=PARTS, **extra):
         count, inner = state
         if local := parts(only).local:  # otherwise a rule's sync without a step, as in rules.base
-            updates = filtered(updates, count, params, **extra)
+            base.check_given("lpf", params, extra.get("grad_fn"))
+            order.check_update("lpf", optimizer, inner)
+            method = functools.partial(filtered, current(extra.get("step"), count))
+            updates = trainable.estimate(method, updates, params, extra["grad_fn"])
         updates, inner = optimizer.update(updates, inner, params, only=only, **extra)
         return updates, LPFState(count + local, inner)
 

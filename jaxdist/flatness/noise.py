@@ -200,7 +200,8 @@ def check_filter_axis(filter_axis: Any) -> None:
 
 
 def _flax_axes(path: str, rank: int) -> Axes:
-    *_, parent, name = ("", "", *path.split("/"))
+    # nnx.Param and nn.Partitioned hold their array in an attribute named "value".
+    *_, parent, name = ("", "", *path.removesuffix("/value").split("/"))
     if name == "embedding":
         return 0
     if parent in ("query", "key", "value"):

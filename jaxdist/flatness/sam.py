@@ -6,7 +6,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from jaxdist.flatness import base, noise
+from jaxdist.flatness import base, noise, order, trainable
 from jaxdist.flatness.base import Loss, Oracle, Params
 from jaxdist.rules.base import PARTS, parts
 from jaxdist.trees import wide
@@ -14,6 +14,7 @@ from jaxdist.trees import wide
 TINY = 1e-12
 
 
+@trainable.for_any_leaves
 def sam_value_and_grad(
     loss: Loss, *, rho: float | optax.Schedule = 0.05, has_aux: bool = False
 ) -> Oracle:
@@ -55,6 +56,7 @@ def sam_value_and_grad(
     return _second_pass(loss, has_aux, climb)
 
 
+@trainable.for_any_leaves
 def asam_value_and_grad(
     loss: Loss,
     *,
@@ -124,6 +126,10 @@ def sam(
     Raises:
         ValueError: if rho is negative; in `update`, if `grad_fn` or `params` is missing.
 
+    Warns:
+        UserWarning: in `update`, if `optax.MultiSteps` is around it or a transformation before it
+            changes the gradient. Both belong inside `optimizer`.
+
     Example:
         >>> import jax, jax.numpy as jnp, optax
         >>> tx, params = sam(optax.sgd(0.5), rho=5.0), jnp.array([3.0, 4.0])
@@ -137,28 +143,21 @@ def sam(
     """
     base.check_least("rho", rho)
     optimizer = optax.with_extra_args_support(optimizer)
-    # optax goes against the updates of this one, which descends.
-    descent = optax.stateless(lambda grads, _: _along(grads, _norm(grads), -rho))
+    init = optax.contrib.sam(optimizer, optax.identity(), opaque_mode=True).init
 
-    def around(**extra):
-        def bound(updates, state, params=None):
-            return optimizer.update(updates, state, params, **extra)
-
-        inner = optax.GradientTransformation(optimizer.init, bound)
-        return optax.contrib.sam(inner, descent, opaque_mode=True)
+    def climbed(updates, params, grad_fn):
+        return grad_fn(noise.add(params, _along(updates, _norm(updates), rho)), 0)
 
     def update(updates, state, params=None, *, grad_fn=None, only=PARTS, **extra):
+        if parts(only).local:  # otherwise a rule's sync without a step, as in rules.base
+            base.check_given("sam", params, grad_fn)
+            order.check_update("sam", optimizer, state.opt_state)
+            updates = trainable.estimate(climbed, updates, params, grad_fn)
         extra |= {"grad_fn": grad_fn, "only": only}
-        if not parts(only).local:  # a rule's sync without a step, as in rules.base
-            updates, inner = optimizer.update(updates, state.opt_state, params, **extra)
-            return updates, state._replace(opt_state=inner)
-        base.check_given("sam", params, grad_fn)
-        updates, params = base.arrays((updates, params))
-        updates, new = around(**extra).update(updates, state, params, grad_fn=grad_fn)
-        # A fresh zero would not vary over the workers, as a loop that carries the state may ask.
-        return updates, new._replace(steps_since_sync=state.steps_since_sync)
+        updates, inner = optimizer.update(updates, state.opt_state, params, **extra)
+        return updates, state._replace(opt_state=inner)
 
-    return optax.GradientTransformationExtraArgs(around().init, update)
+    return optax.GradientTransformationExtraArgs(init, update)
 
 
 def _second_pass(loss, has_aux, climb) -> Oracle:

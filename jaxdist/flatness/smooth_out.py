@@ -5,10 +5,11 @@ import functools
 import jax
 import optax
 
-from jaxdist.flatness import base, noise
+from jaxdist.flatness import base, noise, trainable
 from jaxdist.flatness.base import NOISE, Loss, Oracle
 
 
+@trainable.for_any_leaves
 def smooth_out_value_and_grad(
     loss: Loss, *, amplitude: float | optax.Schedule = 0.009, has_aux: bool = False
 ) -> Oracle:
