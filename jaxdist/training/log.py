@@ -14,6 +14,7 @@ import numpy as np
 
 from jaxdist import stacked
 from jaxdist.data import SlowSource
+from jaxdist.rules import diagnostics
 from jaxdist.traffic import Traffic
 from jaxdist.training import multihost, rates, record
 from jaxdist.training.due import passed, traffic_of
@@ -107,6 +108,7 @@ class RunLog:
             self._sums = make(bad > 0), make(sums.astype(np.float32))
             self._since = note["since"]
         self._before: Mapping[str, Any] = {}
+        self._reported: set[str] = set()
         acting = traffic_of(run, only=("local", "sync")) if traffic.delayed else traffic
         horizon = max(run.steps, HORIZON) + 1  # a longer run has the same lines until here
         self._looks = looks(acting.pattern(np.arange(horizon)), run.log_every, seen)
@@ -240,7 +242,9 @@ class RunLog:
         line |= {**speed, **values, **self._of_source(), "nonfinite_workers": bad}
         self._write(line)
         self._show(line)
-        for said in self._run.way.warnings(line, self._before):
+        problems = [p for p in diagnostics.problems(values) if p not in self._reported]
+        self._reported.update(problems)
+        for said in (*self._run.way.warnings(line, self._before), *problems):
             log.warning("%s (noticed at step %d)", said, done)
         self._before = line
 

@@ -26,7 +26,7 @@ from jaxdist.training import (
 )
 from jaxdist.training.metrics import MetricsWriter
 from jaxdist.training.progress import progress
-from tests.training.tiny_runs import CROP, few_digits, mlp, norm_net, saved, tiny_run
+from tests.training.tiny_runs import CROP, few_digits, linear_run, mlp, norm_net, saved, tiny_run
 
 
 def steps(run, num):
@@ -558,3 +558,18 @@ def test_a_graph_that_does_not_fit_is_refused_before_a_file_is_written(tmp_path)
     with pytest.raises(ValueError, match="num=4: allowed for al_dsgd is 8"):
         train(run, tmp_path, progress=False)
     assert not (tmp_path / "config.json").exists()
+
+
+@pytest.mark.slow
+def test_a_problem_in_the_rule_s_metrics_is_logged_once(tmp_path, caplog, monkeypatch):
+    seen = []
+
+    def problems(metrics):
+        seen.append(metrics["weight"].sum())
+        return ["the weights have concentrated"]
+
+    monkeypatch.setattr("jaxdist.rules.diagnostics.problems", problems)
+    train(linear_run("mgrawa", {"period": 2}, steps=6, log_every=2), tmp_path, progress=False)
+    assert seen == pytest.approx([1, 1, 1])
+    assert caplog.text.count("the weights have concentrated (noticed at step 2)") == 1
+    assert caplog.text.count("concentrated") == 1
