@@ -60,6 +60,7 @@ class Job:
         words = f"--processes {self.processes} --restarts 1 --grace {self.bounds.grace:g} --"
         job = f"--config digits_mgrawa --workers {self.processes} --steps {self.steps}"
         job += f" --checkpoint_every {self.every} --log_every {LOG_EVERY} --eval_every 0"
+        job += " --checkpoint_seconds 0"
         return [
             *(sys.executable, "-m", "jaxdist", "launch", *words.split()),
             *(sys.executable, "-m", "jaxdist", "train", *job.split()),

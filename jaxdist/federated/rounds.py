@@ -72,6 +72,11 @@ class Rounds(Way):
     store: str | Path | None = None
     pace: Pace | None = None
 
+    @property
+    def saves_anywhere(self) -> bool:
+        """A store protects its rows only for the checkpoints of `checkpoint_every`."""
+        return self.store is None
+
     def check(self, run: Run) -> None:
         """Raises a ValueError if the run cannot be federated so."""
         _, state = jax.eval_shape(lambda: initial_model(run))

@@ -155,6 +155,7 @@ def test_a_run_goes_on_with_half_its_workers_and_with_all_again(tmp_path):
     command = [sys.executable, "-m", "experiments.train", "--config", "digits_mgrawa"]
     command += ["--workers", "0", "--base_workers", "4", "--steps", str(steps), "--no-progress"]
     command += ["--checkpoint_every", str(every), "--eval_every", "0", "--log_every", "1"]
+    command += ["--checkpoint_seconds", "0"]
     lines = lambda: [x for x in metrics.read(tmp_path / "metrics.jsonl") if "loss" in x]
     with_ = lambda num, many: lambda: sum(len(x["loss"]) == num for x in lines()) > many
     complete = lambda: max(

@@ -23,6 +23,7 @@ SECONDS = 240
 MARK = "TESTS_OF_JAXDIST"
 TRAIN = [
     *("--config", "digits_mgrawa", "--workers", "2", "--steps", str(STEPS), "--log_every", "1"),
+    *("--checkpoint_seconds", "0"),
     *("--eval_every", "0", "--checkpoint_every", str(EVERY), "--no-progress", "--workdir"),
 ]
 

@@ -62,7 +62,7 @@ def main(argv: Sequence[str] | None = None) -> None:
                         config, **part, rule=rule, seed=seed, steps=args.steps
                     )
                     folder = args.workdir / attack / name / f"seed_{seed}"
-                    summary = train(build(run), folder, progress=False)
+                    summary = train(build(run), folder, progress=False, stop_if_diverged=False)
                     accuracy = summary["test_accuracy"]
                     print(f"{attack:22} {name:30} {seed} {accuracy:.4f}", flush=True)
                     accuracies.setdefault(attack, {}).setdefault(name, []).append(accuracy)

@@ -132,7 +132,7 @@ class Trials:
             data = dataclasses.replace(config.data, path=self._args.data)
             config = dataclasses.replace(config, data=data)
         path = self._args.workdir / folder
-        summary = train(run := change(build(config)), path, progress=False)
+        summary = train(run := change(build(config)), path, progress=False, stop_if_diverged=False)
         return run, summary, metrics.read(path / record.METRICS)
 
     def write(self, study: str, text: str) -> None:

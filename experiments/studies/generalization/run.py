@@ -169,7 +169,7 @@ def examine(setting: Line, data: Data) -> Line:
     began = time.perf_counter()
     run = run_of(setting, data)
     with tempfile.TemporaryDirectory() as folder:
-        summary = training.train(run, folder, progress=False)
+        summary = training.train(run, folder, progress=False, stop_if_diverged=False)
         params = training.load(folder, run).mean.params
     accuracy = summary["test_accuracy"]  # of the run's own evaluations, on the training examples
     test = {name: float(mean) for name, mean in evaluate(run.task, params, data.test).items()}

@@ -81,7 +81,8 @@ def by_trainer(name: str, workdir: Path, points: int = 10) -> Trial:
         run = build(dataclasses.replace(config, eval_every=max(build(config).steps // points, 1)))
         setting = zlib.crc32(f"{name} {shown(given)}".encode())
         folder = workdir / f"{setting:08x}" / f"{'validation' if validation else 'seed'}_{seed}"
-        training.train(validated(run) if validation else run, folder, progress=False)
+        chosen = validated(run) if validation else run
+        training.train(chosen, folder, progress=False, stop_if_diverged=False)
         lines = [line for line in metrics.read(folder / "metrics.jsonl") if "test_accuracy" in line]
         names = "step", "test_accuracy", "worker_accuracies"
         return Tested(*(np.array([line[key] for line in lines], float).T for key in names))
