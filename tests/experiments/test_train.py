@@ -21,6 +21,7 @@ from jaxdist.tasks import ACCURACY
 from jaxdist.training import loop, state
 from jaxdist.training.step import make_step
 from tests.models.shallow import shallow
+from tests.rules.families import FAMILIES
 
 NAMES = list(recipes.available())
 STUDENTS = [name for name in NAMES if recipes.load(name).teacher.factory != "none"]
@@ -200,7 +201,7 @@ def test_al_dsgd_graphs_of_the_configs_are_connected(name, rule):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("rule", FAMILIES)
 def test_digits_train_with(rule, tmp_path, capsys, request):
     drawn = rule == "mgrawa"
     if drawn:

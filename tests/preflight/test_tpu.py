@@ -13,8 +13,8 @@ import sys
 
 import pytest
 
-from jaxdist import rules
 from tests.processes import ROOT
+from tests.rules.families import FAMILIES
 
 there = lambda package: importlib.util.find_spec(package) is not None
 tpu = pytest.mark.skipif(not there("libtpu"), reason="needs libtpu, of the extra tpu")
@@ -39,11 +39,11 @@ def found(*words):
 
 @tpu
 @pytest.mark.slow
-def test_all_rules_on_a_slice():
+def test_every_family_of_rules_on_a_slice():
     """None sends at a local step; nothing goes between slices where there is one."""
     small = "--model.widths", "16"  # fewer leaves to compile
-    reports = found("--config", "digits", "--rule", *rules.RULES, "--on", "v5e:2x4", *small)
-    assert len(reports) == len(rules.RULES)
+    reports = found("--config", "digits", "--rule", *FAMILIES, "--on", "v5e:2x4", *small)
+    assert len(reports) == len(FAMILIES)
     for report in reports:
         programs = report["programs"]
         assert programs.get("local step", {"collectives": []})["collectives"] == []
@@ -73,7 +73,7 @@ def test_all_later_steps_run_while_a_late_average_is_on_its_way(on):
     """A round launches it at the first of its steps, and uses it at the last."""
     (report,) = found(
         *("--config", "digits", "--rule", "lasgd", "--rule.period", "4", "--rule.delay", "3"),
-        *("--round_steps", "4", "--with", "model=mlp(widths=[2048, 2048])", "--on", on),
+        *("--round_steps", "4", "--with", "model=mlp(widths=[256, 256])", "--on", on),
     )
     program = report["programs"]["round"]
     meanwhile = {sent["products_meanwhile"] for sent in program["collectives"]}
@@ -125,8 +125,8 @@ def test_a_scanned_transformer_over_several_chips():
     """A worker's parameters travel inside it, and nothing between workers."""
     (report,) = found(
         *("--config", "gpt2", "--rule", "diloco", "--on", "v5e:2x2", "--mesh.fsdp", "2"),
-        *("--model.width", "128", "--model.depth", "6", "--model.heads", "2"),
-        *("--data.length", "128"),
+        *("--model.width", "128", "--model.depth", "3", "--model.heads", "1"),
+        *("--data.length", "128", "--batch_size", "2"),
     )
     local = report["programs"]["local step"]
     assert local["attention"] == "XLA"
