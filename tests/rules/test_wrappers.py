@@ -200,7 +200,7 @@ FLAT = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*WRAPPERS, *STAGES])
 def test_around_or_before_a_flatness_method(name):
-    """SAM is run; the other two, which take longer to compile, are traced where a warning is due."""
+    """SAM is run; the other two compile slowly, and are traced where a warning is due."""
     for method in FLAT if table()[name][2] == "warns" else ["sam"]:
         wrap = FLAT[method]
         tx = WRAPPERS[name](wrap(SGD)) if name in WRAPPERS else optax.chain(STAGES[name], wrap(SGD))
