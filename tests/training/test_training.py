@@ -26,7 +26,8 @@ from jaxdist.training import (
 )
 from jaxdist.training.metrics import MetricsWriter
 from jaxdist.training.progress import progress
-from tests.training.tiny_runs import CROP, few_digits, linear_run, mlp, norm_net, saved, tiny_run
+from tests.training.tiny_runs import CROP, few_digits, mlp, norm_net, saved, tiny_run
+from tests.training.ways import linear_run
 
 
 def steps(run, num):
