@@ -40,25 +40,41 @@ class Specs:
         Raises:
             ValueError: if one is no spec, or names an axis that is not there, or one twice.
         """
-        if specs is None or callable(specs):
+        if specs is None or _is_function(specs):
             return None if specs is None else cls(names, of=specs)
         is_spec = lambda x: isinstance(x, PartitionSpec)
         table = []
         for path, spec in jax.tree_util.tree_leaves_with_path(specs, is_leaf=is_spec):
             _check_spec(path_name(path), spec, names)
             table.append((_keys(path), spec))
+            if (bare := _unboxed(path)) and bare != path:  # for the same array outside its box
+                table.append((_keys(bare), spec))
         return cls(names, tuple(table))
 
     def find(self, path: Any, ndim: int) -> PartitionSpec | None:
         """The spec for an array, None if there is none or it is for more axes than there are."""
         if self.of is not None:
-            if (spec := self.of(path_name(path))) is not None:
+            if (spec := self.of(path_name(path))) is None and _unboxed(path) != path:
+                spec = self.of(path_name(_unboxed(path)))
+            if spec is not None:
                 _check_spec(path_name(path), spec, self.names)
         else:
-            keys, table = _keys(path), dict(self.table)
-            ends = (keys[n:] for n in range(len(keys) + 1))
+            whole, bare, table = _keys(path), _keys(_unboxed(path)), dict(self.table)
+            ends = (keys[n:] for n in range(len(whole) + 1) for keys in (whole, bare))
             spec = next((table[end] for end in ends if end in table), None)
         return None if spec is None or len(spec) > ndim else spec
+
+
+def _is_function(specs: Any) -> bool:
+    """Whether `specs` is a function of a path. A model that holds specs is callable too."""
+    if isinstance(specs, jax.tree_util.Partial):
+        return True
+    return callable(specs) and jax.tree_util.all_leaves([specs])
+
+
+def _unboxed(path: Any) -> Any:
+    """The path without the attribute `value`, in which Flax's boxes keep their arrays."""
+    return path[:-1] if path and path[-1] == jax.tree_util.GetAttrKey("value") else path
 
 
 def _keys(path: Any) -> Names:

@@ -2,7 +2,8 @@
 
 Plain functions of arrays, for use outside the per-worker code: inside `jit`, in evaluation, in a
 notebook. Each is one compiled program, also where it is called as it is; on a mesh XLA adds the
-communication that it needs.
+communication that it needs. The leaves of an Equinox module that are not arrays, such as activation
+functions and dropout rates, are shared by all workers and pass through unchanged.
 """
 
 import functools
@@ -12,6 +13,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from jaxdist._equinox import filtered, hide
 from jaxdist.checks import check_integer
 from jaxdist.trees import check_alike, wide
 
@@ -27,7 +29,8 @@ def _one_program(*static: str) -> Callable[[Callable], Callable]:
     """
 
     def decorate(fn: Callable) -> Callable:
-        compiled = jax.jit(fn, static_argnames=static)
+        hidden = functools.wraps(fn)(lambda *args, **kwargs: hide(fn(*args, **kwargs)))
+        compiled = filtered(jax.jit(hidden, static_argnames=static))
 
         @functools.wraps(fn)
         def call(*args, **kwargs):
@@ -45,7 +48,7 @@ def num_workers(tree: Tree) -> int:
     Raises:
         ValueError: if the leaves disagree, or there are none; it names them.
     """
-    leaves = jax.tree.leaves_with_path(tree)
+    leaves = jax.tree.leaves_with_path(hide(tree))
     if not leaves:
         raise ValueError("tree has no leaves: allowed are one or more, each of shape [W, ...]")
     lengths: dict[Any, str] = {}
@@ -69,7 +72,7 @@ def stack(trees: Sequence[Tree]) -> Tree:
     if not trees:
         raise ValueError(f"trees={trees}: allowed is one for each worker")
     for i, tree in enumerate(trees):
-        check_alike(tree, trees[0], f"trees[{i}]", "trees[0]")
+        check_alike(hide(tree), hide(trees[0]), f"trees[{i}]", "trees[0]")
     return _stack(list(trees))
 
 
@@ -201,7 +204,8 @@ def resize(tree: Tree, num: int, new: Tree | None = None) -> Tree:
     check_integer("num", num, 1)
     num_workers(tree)
     if new is not None:
-        check_alike(new, jax.eval_shape(lambda t: _worker(t, 0), tree), "new", "a worker's tree")
+        one = jax.eval_shape(lambda t: hide(_worker(t, 0)), hide(tree))
+        check_alike(hide(new), one, "new", "a worker's tree")
     return _resize(tree, new, num=num)
 
 
@@ -231,7 +235,7 @@ def _resize(tree: Tree, new: Tree | None, num: int) -> Tree:
     kept = jax.tree.map(lambda x: x[order[:num]], tree)
     if (extra := num - num_workers(tree)) <= 0:
         return kept
-    new = replicate(typical(tree) if new is None else new, extra)
+    new = hide(replicate(typical(tree) if new is None else new, extra))
     return jax.tree.map(lambda x, n: jnp.concatenate([x, n]), kept, new)
 
 

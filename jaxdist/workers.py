@@ -11,7 +11,7 @@ import numpy as np
 from jax.custom_batching import custom_vmap
 from jax.sharding import AxisType, Mesh, NamedSharding, PartitionSpec
 
-from jaxdist import overlapping
+from jaxdist import _equinox, overlapping
 from jaxdist.axes import Axis
 from jaxdist.checks import check_integer
 from jaxdist.specs import Specs, spec_of, split_by
@@ -78,6 +78,8 @@ class Workers:
             specs: how one worker's arrays are split over these axes: a tree of `PartitionSpec`s
                 like the parameters, which are also those of all arrays whose paths end as theirs,
                 as momenta; or a function of a path, as "dense/kernel" or "0/momentum/dense/kernel".
+                A leaf in a Flax box (`nn.Partitioned`, `nnx.Param`) also takes the spec of the
+                box's path, so the result of `get_partition_spec` can be passed as it is.
                 Where they give None or are for more axes than an array has, and without them, an
                 array is split over all axes along its longest dimension that they divide.
 
@@ -141,7 +143,7 @@ class Workers:
             spec = spec_of(path, x.shape[1:], sizes, self.specs) if x.shape else ()
             return NamedSharding(self.mesh, P("worker", *spec))
 
-        return jax.tree_util.tree_map_with_path(one, tree)
+        return jax.tree_util.tree_map_with_path(one, _equinox.arrays(tree))
 
     def put(self, tree: Tree) -> Tree:
         """Places a stacked tree `[W, ...]` on the mesh.
@@ -150,14 +152,15 @@ class Workers:
             ValueError: if an array has no first axis of length W.
         """
         self._check_rows("tree", tree)
-        return jax.device_put(tree, self.shardings(tree))
+        placed = jax.device_put(_equinox.arrays(tree), self.shardings(tree))
+        return _equinox.with_arrays(tree, placed)
 
     def put_shared(self, tree: Tree) -> Tree:
         """Places a tree that all workers share on every device."""
-        return jax.device_put(tree, self.replicated)
+        return _equinox.filtered(jax.device_put)(tree, self.replicated)
 
     def _check_rows(self, name: str, tree: Tree) -> None:
-        for path, x in jax.tree_util.tree_leaves_with_path(tree):
+        for path, x in jax.tree_util.tree_leaves_with_path(_equinox.hide(tree)):
             shape = jnp.shape(x)
             if not shape or shape[0] != self.num:
                 at = jax.tree_util.keystr(path)
@@ -186,12 +189,23 @@ class Workers:
             compiler_options: XLA's, as in `jax.jit`; they go before those that `overlap` brings.
 
         Returns:
-            The jitted function of stacked arrays `[W, ...]`.
+            The jitted function of stacked arrays `[W, ...]`. The leaves of Equinox modules that are
+            not arrays are static, as in `equinox.filter_jit`.
 
         Raises:
             ValueError: when it is called, if an array of the workers has no first axis of length W.
         """
-        k, options = self.per_device, dict(compiler_options or {})
+        compile = lambda fn: self._jit(fn, donate_argnums, overlap, dict(compiler_options or {}))
+        return _equinox.Program(fn, compile)
+
+    def _jit(
+        self,
+        fn: Callable,
+        donate_argnums: int | Sequence[int],
+        overlap: bool,
+        options: dict[str, Any],
+    ) -> Callable:
+        k = self.per_device
         if overlap:
             chips = [*self.mesh.devices.flat]
             split = len(chips) > self.mesh.shape["worker"]

@@ -11,10 +11,11 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from jaxdist import _equinox
 from jaxdist._compat import rules as old_rules
 from jaxdist.collectives import Axis
 from jaxdist.names import lookup
-from jaxdist.rules import averaging, grawa, leader
+from jaxdist.rules import averaging, base, grawa, leader
 from jaxdist.rules.al_dsgd import al_dsgd
 from jaxdist.rules.averaging import (
     average_gradients,
@@ -115,6 +116,10 @@ def compose(
 ) -> optax.GradientTransformationExtraArgs:
     """Chains a local optimizer and a rule in the order that the rule needs.
 
+    Unless the caller passes `grad=`, the rule receives the chain's input as `grad`, before the
+    optimizer clips or scales it. So `mgrawa` and `lgrawa` work in loops that only call
+    `tx.update(grads, state, params)`, such as Flax's `TrainState.apply_gradients`.
+
     Args:
         optimizer: the local optimizer of each worker.
         rule: a name in `RULES`.
@@ -142,8 +147,40 @@ def compose(
                 f"once every `period` steps, which {rule} does not"
             )
         optimizer = reset_every(optimizer, chosen.options(**hyper)["period"])
-    parts = (made, optimizer) if chosen.first else (optimizer, made)
-    return optax.with_extra_args_support(optax.chain(*parts))
+    made = optax.with_extra_args_support(made)
+
+    def chain(part: optax.GradientTransformation) -> optax.GradientTransformationExtraArgs:
+        return optax.chain(part, optimizer) if chosen.first else optax.chain(optimizer, part)
+
+    plain = chain(made)
+
+    def init(params):
+        state = plain.init(params)
+        check_order(state)
+        return state
+
+    def update(updates, state, params=None, **extra):
+        grads = updates
+        local = base.parts(extra.get("only", base.PARTS)).local  # else the input is no gradient
+        if extra.get("grad") is not None or not local:
+            return plain.update(grads, state, params, **extra)
+
+        # Only the rule receives `grad`: some optimizers reject arguments that they do not know.
+        def with_grad(updates, state, params=None, **extra):
+            # After an optimizer that changes nothing, the input may be a finished step.
+            if not _same(updates, grads) or "grad" in chosen.asks(chosen.options(**hyper)):
+                extra["grad"] = grads
+            return made.update(updates, state, params, **extra)
+
+        given = optax.GradientTransformationExtraArgs(made.init, with_grad)
+        return chain(given).update(grads, state, params, **extra)
+
+    return optax.GradientTransformationExtraArgs(init, update)
+
+
+def _same(updates: optax.Updates, grads: optax.Updates) -> bool:
+    """Whether every array of `updates` is one of `grads`."""
+    return {*map(id, jax.tree.leaves(updates))} <= {*map(id, jax.tree.leaves(grads))}
 
 
 def communicate(
@@ -176,9 +213,10 @@ def communicate(
         >>> jax.vmap(sync, axis_name="w")(jnp.array([1.0, 3.0])).tolist()
         [2.0, 2.0]
     """
-    zeros = jax.tree.map(jnp.zeros_like, params)
-    updates, new = tx.update(zeros, state, params, only=only, **extra)
-    params = optax.apply_updates(params, updates)
+    arrays = _equinox.arrays(params)
+    zeros = jax.tree.map(jnp.zeros_like, arrays)
+    updates, new = tx.update(zeros, state, arrays, only=only, **extra)
+    params = _equinox.with_arrays(params, optax.apply_updates(arrays, updates))
     return params, jax.tree.map(
         lambda n, old: n if is_rule(n) else old, new, state, is_leaf=is_rule
     )
