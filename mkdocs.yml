@@ -22,7 +22,9 @@ nav:
   - Guides:
       - Your own data: own_data.md
       - Train on a table: tables.md
+      - Flax, Equinox and shard_map: loops.md
       - Your own training loop: own_chain.md
+      - optax wrappers: wrappers.md
       - Your own task: own_task.md
       - Pretrained models and export: start_and_end.md
       - Decentralised training: graphs.md

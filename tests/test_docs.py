@@ -221,7 +221,7 @@ def test_every_block_of_python_is_run():
         path.name: body
         for path in DOCUMENTS
         for _, language, body in FENCED.findall(path.read_text())
-        if language == "python" and ">>> " not in body
+        if language == "python" and ">>> " not in body and not body.startswith('--8<-- "examples/')
     }
     assert [*plain] == ["own_task.md"]
     assert '@register("task")' in plain["own_task.md"]
