@@ -48,7 +48,7 @@ def untrained(monkeypatch):
     """Configurations that were to be trained; how far a run comes is up to `accuracy`."""
     seen = []
 
-    def train(config, folder, progress):
+    def train(config, folder, progress, stop_if_diverged):
         assert not progress
         seen.append((config, folder))
         folder.mkdir(parents=True)
