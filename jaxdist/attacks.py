@@ -168,13 +168,15 @@ def _attack(axis, period, workers, craft: Craft) -> optax.GradientTransformation
         change = lambda u, y, p: jnp.where(bad, y - p.astype(y.dtype), u).astype(u.dtype)
         return jax.tree.map(change, updates, y, params)
 
-    def update(updates, state, params=None, *, step=None, only=base.PARTS, **_):
+    def update(updates, state, params=None, *, step=None, only=base.PARTS, keep_copies=False, **_):
         if params is None:
             raise ValueError(
                 "params=None: allowed for an attack is tx.update(updates, state, params)"
             )
         step, does = current(step, state.count), base.parts(only)
         new = step % period == 0
+        if does.local and not keep_copies:  # weights may have been loaded since `init`
+            new |= state.count == 0
         start = jax.tree.map(lambda p, s: jnp.where(new, p.astype(s.dtype), s), params, state.start)
         if does.sync:
             keep = lambda updates, *_: updates

@@ -2,6 +2,7 @@
 
 import contextlib
 import contextvars
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -12,7 +13,7 @@ import numpy as np
 from jax import lax
 
 from jaxdist import traffic
-from jaxdist.trees import vary
+from jaxdist.trees import is_real, vary
 
 Tree = Any
 
@@ -30,7 +31,15 @@ def current(step: Any, count: jax.Array) -> Any:
         (3, 7)
     """
     if step is None:
-        return count
+        if not is_real(count):
+            return count
+        if (dtype := jnp.result_type(count)).itemsize < 4:  # after `optax.tree.cast` of a state
+            warnings.warn(
+                f"the state's count was cast to {dtype}, which soon stops counting, so syncs will "
+                "be mistimed. Cast only floating-point leaves, or pass step= to update",
+                stacklevel=2,
+            )
+        return lax.convert_element_type(count, jnp.int32)
     dtype = jnp.result_type(step)
     if not jnp.issubdtype(dtype, jnp.floating):
         return step

@@ -98,6 +98,11 @@ def vary(tree: Tree, like: Tree) -> Tree:
     return jax.tree.map(one, tree)
 
 
+def varies(tree: Tree, axis: str) -> bool:
+    """Whether `shard_map` tracks any leaf as varying over this mesh axis."""
+    return any(axis in _varying(x) for x in jax.tree.leaves(tree))
+
+
 def join(parts: Sequence[jax.Array]) -> jax.Array:
     """The concatenation of flat arrays."""
     if len(parts) == 1:

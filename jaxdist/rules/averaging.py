@@ -12,7 +12,7 @@ from jaxdist import checks, collectives, exchange
 from jaxdist.collectives import Axis
 from jaxdist.compression import Compressor
 from jaxdist.robust import Aggregate
-from jaxdist.rules import base, leaves
+from jaxdist.rules import base, leaves, order
 
 WITHIN, BETWEEN = 4, 16
 """The periods of `hierarchical_sgd` where none are given, within groups and between them."""
@@ -88,6 +88,7 @@ def average_gradients(
 
     def update(updates, state, params=None, *, only=base.PARTS, **_):
         del params
+        order.check_update(state)
         gradient = leaves.floats(updates, updates, "updates")
         if not base.parts(only).local or not jax.tree.leaves(gradient):
             return updates, state
@@ -247,7 +248,7 @@ def hierarchical_sgd(
         return act
 
     syncs = [(due(level), average(size)) for level, (_, size) in enumerate(levels)]
-    return base.rule(_init(exchange.means(axis)), *syncs)
+    return base.rule(_init(exchange.means(axis)), *syncs, axis=axis)
 
 
 def grouped(options: Mapping[str, Any], groups: Sequence[Sequence[int]]) -> Mapping[str, Any]:
@@ -275,7 +276,7 @@ def _averaging(axis, means, due):
         mean, _, memory = means.mean(x, state.memory, extra.step, base.healthy(x))
         return mean, state._replace(memory=memory)
 
-    return base.rule(_init(means), (due, act))
+    return base.rule(_init(means), (due, act), axis=axis)
 
 
 def _check_levels(levels):

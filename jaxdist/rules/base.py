@@ -6,6 +6,7 @@ transformation.
 """
 
 import functools
+import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
@@ -18,20 +19,38 @@ from jaxdist import checks, collectives
 from jaxdist._compat import names as old_names
 from jaxdist.checks import check_scalar
 from jaxdist.collectives import Axis
+from jaxdist.collectives.groups import on_mesh
 from jaxdist.overlapping import LAUNCH, SYNC
-from jaxdist.rules import leaves
+from jaxdist.rules import copies, leaves, order
 from jaxdist.steps import current, one_of, when
 from jaxdist.traffic import Due
 from jaxdist.trees import Count as Count
-from jaxdist.trees import all_hold, wide
+from jaxdist.trees import all_hold, varies, wide
 
 Params = optax.Params
+
+_HOW_TO_PASS = (
+    "Call tx.update(grads, state, params, {0}), or with nnx.Optimizer "
+    "optimizer.update(model, grads, {0}). Flax's TrainState.apply_gradients cannot pass it; use "
+    "updates, opt_state = state.tx.update(grads, state.opt_state, state.params, {0}); "
+    "state = state.replace(step=state.step + 1, params=optax.apply_updates(state.params, updates), "
+    "opt_state=opt_state)"
+)
+_MISSING = {
+    "value": "this worker's loss, but got value=None. " + _HOW_TO_PASS.format("value=loss"),
+    "probe_grad": "the gradient on a probe batch, but got probe_grad=None. "
+    + _HOW_TO_PASS.format("probe_grad=probe_grads"),
+    "grad": "this worker's gradient, but got grad=None. Build the optimizer with "
+    "jaxdist.rules.compose(optimizer, rule_name, axis), which passes the gradient on, or call "
+    "tx.update(grads, state, params, grad=grads)",
+}
 
 
 class State(Protocol):
     """The state of a rule: a NamedTuple with at least these fields.
 
-    A property `last` that is False means that the rule need not be the last of its chain.
+    A property `last` that is False means that the rule need not be the last of its chain. A
+    property `shared` is a tree that must be the same on all workers; `rules.metrics` checks it.
     """
 
     @property
@@ -60,9 +79,7 @@ class Extra(NamedTuple):
         the parameters.
         """
         if (value := getattr(self, name)) is None:
-            raise ValueError(
-                f"{name}=None: allowed for {rule} is tx.update(grads, state, params, {name}=...)"
-            )
+            raise ValueError(f"{rule} needs {_MISSING[name]}")
         if name == "value":
             check_scalar("value", value)
             return value
@@ -125,6 +142,8 @@ def rule(
     *syncs: tuple[Due | None, Act] | Launch,
     local: Act | None = None,
     exclusive: bool = False,
+    axis: Axis | None = None,
+    retake: bool = True,
 ) -> optax.GradientTransformationExtraArgs:
     """Makes an optax transformation of a rule's parts.
 
@@ -135,6 +154,10 @@ def rule(
     The transformation's extra argument `only`, some of `PARTS`, leaves the other parts out. Without
     "local" it is no local step: the updates are taken for zero and the counter stands still.
 
+    Whatever `init` computes from the values of the parameters is recomputed at the state's first
+    local step, so weights may be loaded after `init`. The extra argument `keep_copies=True` (a
+    Python bool) leaves that out, for callers whose state is already what they want.
+
     The parts see the real floating-point leaves only, see `rules.leaves`; a tree without any is
     left alone. Raises a ValueError for updates that are the gradient.
 
@@ -144,6 +167,8 @@ def rule(
             `Launch`es among them.
         local: what to do at every step; it must not communicate.
         exclusive: whether at most one sync is due at any step, so that they share a conditional.
+        axis: the workers' axis, to warn of parameters that `shard_map` replicates over it.
+        retake: False if the parts take their copies of the parameters themselves.
     """
 
     def update(
@@ -156,10 +181,12 @@ def rule(
         grad=None,
         probe_grad=None,
         only=PARTS,
+        keep_copies=False,
         **_,
     ):
         if params is None:
             raise ValueError("params=None: allowed for a rule is tx.update(updates, state, params)")
+        order.check_update(state)
         does = parts(only)
         given, before, step = updates, state, current(step, state.count)
         seen: Callable[..., Any] = lambda tree, name: (
@@ -180,8 +207,13 @@ def rule(
             return run
 
         empty = not jax.tree.leaves(params)
-        if local is not None and does.local and not empty:
-            updates, state = acting(local)(updates, state)
+        if does.local and not empty:
+            if axis is not None:
+                _check_not_replicated(axis, (params, updates))
+            if retake and not keep_copies:
+                state = copies.retaken(init, state, params)
+            if local is not None:
+                updates, state = acting(local)(updates, state)
         same, cases = lambda *unchanged: unchanged, []
         for sync in syncs:
             wanted, scope = (does.launch, LAUNCH) if isinstance(sync, Launch) else (does.sync, SYNC)
@@ -223,7 +255,7 @@ def rule_of_size(
 
     They may depend on `collectives.on_one_device` too.
     """
-    of = functools.partial(rule, init, local=local, exclusive=exclusive)
+    of = functools.partial(rule, init, local=local, exclusive=exclusive, axis=axis)
     made, alone = functools.cache(lambda num, on_one_device: of(*syncs(num))), of()
 
     def update(updates, state, params=None, *, only=PARTS, **extra):
@@ -296,6 +328,21 @@ def _check_order(updates: Params, grad: Params | None) -> None:
         raise ValueError(
             "updates is the gradient itself: allowed is what an optimizer makes of it; a rule goes "
             "last: optax.chain(optax.sgd(0.1), rule)"
+        )
+
+
+def _check_not_replicated(axis: Axis, tree: Params) -> None:
+    """Warns if `shard_map` knows the tree to be the same on all devices of the workers' axis."""
+    name = axis if isinstance(axis, str) else axis[0]
+    if not on_mesh(name) or lax.axis_size(name) == 1 or varies(tree, name):
+        return
+    if varies(lax.axis_index(name), name):  # otherwise nothing is tracked: pmap, check_vma=False
+        warnings.warn(
+            f"the parameters are replicated over the axis {name!r} of jax.shard_map, so JAX sums "
+            "their gradients over the devices at every step and the workers take no local steps. "
+            "Give each worker its own row of the parameters and the optimizer state: stack them "
+            f"with jaxdist.stacked.replicate and pass them with P({name!r}) instead of P()",
+            stacklevel=3,
         )
 
 

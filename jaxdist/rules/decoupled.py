@@ -33,6 +33,11 @@ class DecoupledState(NamedTuple):
     outer: optax.OptState
     metrics: dict[str, Any]
 
+    @property
+    def shared(self) -> optax.Params:
+        """The copy of the parameters that must be the same on all workers."""
+        return self.anchor
+
 
 def decoupled(
     axis: Axis,

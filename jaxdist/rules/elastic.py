@@ -30,6 +30,11 @@ class EasgdState(NamedTuple):
     metrics: dict[str, Any]
     memory: Any
 
+    @property
+    def shared(self) -> optax.Params:
+        """The copy of the parameters that must be the same on all workers."""
+        return self.center
+
 
 class EamsgdState(NamedTuple):
     """State of `eamsgd`: that of `easgd`, and two more.
@@ -45,6 +50,11 @@ class EamsgdState(NamedTuple):
     moved: jax.Array
     metrics: dict[str, Any]
     memory: Any
+
+    @property
+    def shared(self) -> optax.Params:
+        """The copy of the parameters that must be the same on all workers."""
+        return self.center
 
 
 def easgd(
@@ -110,7 +120,7 @@ def easgd(
     def sync(x, state, extra):
         return _elastic(x, x, state, _strength(axis, alpha), means, extra.step)
 
-    return base.rule(init, (base.every(period), sync))
+    return base.rule(init, (base.every(period), sync), axis=axis)
 
 
 def eamsgd(
@@ -179,7 +189,7 @@ def eamsgd(
         state = state._replace(moved=jnp.float32(0))
         return _elastic(y, before, state, _strength(axis, alpha), means, extra.step)
 
-    return base.rule(init, (base.every(period), sync), local=local)
+    return base.rule(init, (base.every(period), sync), local=local, axis=axis)
 
 
 def _elastic(x, at, state, alpha, means, step):

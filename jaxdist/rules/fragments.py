@@ -185,12 +185,14 @@ def cumulative_cuts(sizes: list[int], number: int) -> list[int]:
 def cumulative_labels(params: Any, number: int) -> Any:
     """A tree like `params` with the part of each leaf, by `cumulative_cuts` in the tree's order."""
     leaves, treedef = jax.tree.flatten(params)
+    if not leaves:  # as `optax.tree.map_params` calls `init`
+        return params
     lengths = np.diff(cumulative_cuts([x.size for x in leaves], number))
     return treedef.unflatten(np.repeat(np.arange(number), lengths).tolist())
 
 
 def _labelled(params, paths, number, labels) -> list[int]:
-    if callable(labels):
+    if callable(labels) and type(labels) is not type(params):  # Equinox modules are callable
         numbers = [labels(path) for path in paths]
     else:
         hidden = lambda p: isinstance(p, optax.MaskedNode)

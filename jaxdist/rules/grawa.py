@@ -299,7 +299,7 @@ def _grawa(
         )
         return base.pull(x, center, strength), state
 
-    return base.rule(init, (base.every(period), sync), local=local)
+    return base.rule(init, (base.every(period), sync), local=local, axis=axis)
 
 
 def leaf_norms(tree: Any, layer_axis: LayerAxis = None) -> Any:

@@ -184,7 +184,7 @@ def lsgd(
     syncs = [(base.every(period), sync)]
     if groups is not None:
         syncs.insert(0, (base.every(local_period), local_sync))
-    return base.rule(init, *syncs, local=local)
+    return base.rule(init, *syncs, local=local, axis=axis)
 
 
 def barrier(options: Mapping[str, Any]) -> int:

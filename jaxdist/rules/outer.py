@@ -33,6 +33,11 @@ class OuterState(NamedTuple):
     metrics: dict[str, Any]
     memory: Any
 
+    @property
+    def shared(self) -> optax.Params:
+        """The copy of the parameters that must be the same on all workers."""
+        return self.anchor
+
 
 def diloco(
     axis: Axis,
@@ -191,4 +196,4 @@ def _outer(axis, period, outer, compress, aggregate, shard_state):
         state = state._replace(anchor=new, outer=outer_state, metrics=metrics, memory=memory)
         return jax.tree.map(lambda x, a: a.astype(x.dtype), x, new), state
 
-    return base.rule(init, (base.every(period), sync))
+    return base.rule(init, (base.every(period), sync), axis=axis)

@@ -98,4 +98,4 @@ def overlap_local_sgd(
         return x, state._replace(anchor=mean, memory=memory)
 
     arrives = lambda t: (t + 1) % period == 0  # of its own, by which `Traffic.delayed` tells it
-    return base.rule(init, (arrives, arrive), base.Launch(base.every(period), launch))
+    return base.rule(init, (arrives, arrive), base.Launch(base.every(period), launch), axis=axis)

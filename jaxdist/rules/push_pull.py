@@ -89,4 +89,4 @@ def dppf(
         metrics = {"center_distance": jnp.zeros((), jnp.float32)}
         return DppfState(base.counter(), metrics, means.init(params))
 
-    return base.rule(init, (base.every(period), sync))
+    return base.rule(init, (base.every(period), sync), axis=axis)

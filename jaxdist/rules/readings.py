@@ -1,14 +1,14 @@
 """What the rules in an optimizer state report and keep."""
 
 import warnings
-from collections.abc import Iterator
+from collections.abc import Mapping
 from typing import Any
 
 import jax
 import numpy as np
 import optax
 
-from jaxdist.rules import diagnostics
+from jaxdist.rules import agreement, diagnostics
 from jaxdist.rules.order import check_order, is_rule
 from jaxdist.trees import path_name
 
@@ -27,7 +27,8 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
     Warns:
         UserWarning: if a transformation comes after a rule, or `optax.MultiSteps` is around one.
             For a stacked state outside `jit`, also if the GRAWA weights have concentrated on a few
-            workers.
+            workers, or if workers started from different parameters and the rule cannot bring them
+            together. These two checks are skipped for states that span several hosts.
     """
     check_order(state)
     values = {}
@@ -40,6 +41,9 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
     if _on_this_host(values) and _is_stacked(state):
         for problem in diagnostics.problems(values):
             warnings.warn(problem, stacklevel=2)
+    stacked = [r for r in _rules(state) if _on_this_host(r) and np.ndim(r.count) == 1]
+    if any(map(agreement.started_apart, stacked)):
+        warnings.warn(agreement.DIFFERENT_STARTS, stacklevel=2)
     return values
 
 
@@ -66,11 +70,14 @@ def _on_this_host(tree: Any) -> bool:
 
 
 def _is_stacked(state: Any) -> bool:
-    return any(np.ndim(r.count) == 1 for r in jax.tree.leaves(state, is_leaf=is_rule) if is_rule(r))
+    return any(np.ndim(rule.count) == 1 for rule in _rules(state))
 
 
-def _fields(state: Any, name: str) -> Iterator[Any]:
-    has = lambda s: isinstance(s, tuple) and name in getattr(s, "_fields", ())
-    for part in jax.tree.leaves(state, is_leaf=has):
-        if has(part):
-            yield getattr(part, name)
+def _rules(state: Any) -> list[Any]:
+    """The states of rules, but no parameter trees that happen to have fields of the same names."""
+    found = filter(is_rule, jax.tree.leaves(state, is_leaf=is_rule))
+    return [rule for rule in found if isinstance(rule.metrics, Mapping)]
+
+
+def _fields(state: Any, name: str) -> list[Any]:
+    return [getattr(rule, name) for rule in _rules(state) if name in rule._fields]

@@ -8,6 +8,7 @@ import optax
 from jax import lax
 
 from jaxdist.checks import check_integer
+from jaxdist.rules import leaves
 from jaxdist.rules.base import PARTS, parts
 from jaxdist.steps import current
 from jaxdist.trees import Count, vary
@@ -87,5 +88,5 @@ def reset_every(
 def _but_what_stays(old: optax.OptState, new: optax.OptState) -> optax.OptState:
     """The new state, with what stays of the old one."""
     stays = lambda node: getattr(node, "stays", False)
-    choose = lambda o, n: o if stays(o) else n
+    choose = lambda o, n: o if stays(o) else leaves.like(n, o)
     return jax.tree.map(choose, old, new, is_leaf=stays)

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import optax
+from jax import lax
 
 from jaxdist import checks, collectives
 from jaxdist.collectives import Axis
@@ -107,7 +108,7 @@ def outer_step(
         state = state._replace(anchor=anchor, outer=outer_state, metrics=metrics)
         return jax.tree.map(lambda x, t: t.astype(x.dtype), x, theta), state
 
-    return base.rule(init, (base.every(period), sync), local=local)
+    return base.rule(init, (base.every(period), sync), local=local, axis=axis, retake=False)
 
 
 def elastic(
@@ -128,11 +129,32 @@ def elastic(
         center = whole(state.center, x, axis, num)
         ok, alpha = base.healthy(x), strength()
         force = jax.tree.map(lambda x, c: jnp.where(ok, alpha * (x - c), 0), wide(x), center)
-        moved = jax.tree.map(jnp.add, state.center, summed(force, axis, num))
+        kept, force = _reconciled(state.center, force, axis, num)
+        moved = jax.tree.map(jnp.add, kept, summed(force, axis, num))
         metrics = {"center_distance": base.distance(x, center)}
         return base.pull(x, center, alpha), state._replace(center=moved, metrics=metrics)
 
-    return base.rule(init, (base.every(period), sync), local=local)
+    return base.rule(init, (base.every(period), sync), local=local, axis=axis, retake=False)
+
+
+def _reconciled(center: Tree, force: Tree, axis: Axis, num: int) -> tuple[Tree, Tree]:
+    """What a worker keeps of its centre, and what it adds to the sum over all workers.
+
+    Every worker holds its own copy of the leaves that cannot be split. If a checksum shows that
+    these differ, as after different starts, they join the sum and so become their mean.
+    """
+    shares, copies, _ = _apart(center, force, num)
+    if not jax.tree.leaves(copies):
+        return center, force
+    bits = lambda x: lax.bitcast_convert_type(x.astype(jnp.float32), jnp.int32).sum(dtype="int32")
+    checksum = jax.tree.reduce(jnp.add, jax.tree.map(bits, copies))
+    broken = (~base.healthy(copies)).astype(jnp.int32)
+    most, least_inverted, broken = collectives.max(jnp.stack([checksum, ~checksum, broken]), axis)
+    differ = (most != ~least_inverted) & (broken == 0)
+    split, rest, _ = _apart(force, force, num)
+    rest = jax.tree.map(lambda f, c: jnp.where(differ, f + c / num, f), rest, copies)
+    copies = jax.tree.map(lambda c: jnp.where(differ, 0, c), copies)
+    return _together(shares, copies), _together(split, rest)
 
 
 def empty(params: Tree, num: int) -> Tree:

@@ -38,6 +38,11 @@ class StreamingState(NamedTuple):
     memory: list[Any]
     merged: list[jax.Array]
 
+    @property
+    def shared(self) -> optax.Params:
+        """The copy of the parameters that must be the same on all workers."""
+        return self.anchor
+
 
 def streaming_diloco(
     axis: Axis,
@@ -219,7 +224,7 @@ def streaming_diloco(
             syncs += [base.Launch(due(late - delay), begin), (due(late), end)]
         else:
             syncs += [(due(late), _then(begin, end))]
-    return base.rule(init, *syncs)
+    return base.rule(init, *syncs, axis=axis)
 
 
 def _then(begin, end):

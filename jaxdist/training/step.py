@@ -77,9 +77,9 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
         if run.probe_period is not None:
             probed = probe is not None
             extra["probe_grad"] = probe_gradient(*own[:2], probe, rng) if probed else grads
-        updates, opt_state = run.tx.update(
-            grads, opt_state, params, step=t, value=loss, grad=grads, only=only, **extra
-        )
+        # The state was initialised from these parameters, so rules need not copy them again.
+        given = {"step": t, "value": loss, "grad": grads, "only": only, "keep_copies": True}
+        updates, opt_state = run.tx.update(grads, opt_state, params, **given, **extra)
         check_alike(updates, params, "what tx.update gives", "the parameters")
         params = optax.apply_updates(params, updates)
         metrics = {"loss": loss, "grad_norm": optax.tree.norm(grads)}

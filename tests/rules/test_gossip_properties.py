@@ -464,7 +464,7 @@ CAROUSEL = Topology.from_graph(
         ("matcha", {"topology": DIRECTED}, r"directed: allowed for matcha are undirected"),
         ("al_dsgd", {"topologies": SPLIT}, r"not connected"),
         ("al_dsgd", {"topologies": DIRECTED}, r"topologies=.*, which is directed"),
-        ("al_dsgd", {"topologies": GRAPH, "value": None}, r"value=None: allowed for al_dsgd"),
+        ("al_dsgd", {"topologies": GRAPH, "value": None}, r"al_dsgd needs .*value=None"),
         ("sgp", {"topology": UNEVEN}, r"'graph' with columns that do not sum to 1: allowed"),
         ("sgp", {"topology": ONE_WAY}, r"not connected"),
         ("dpsgd", {"topology": SWAPS}, r"leave 1 of the distance from the mean: .* less than 1"),

@@ -480,9 +480,9 @@ def test_wrong_arguments_are_named(make, message):
     [
         (rules.easgd("w", period=1, alpha=0.5), {}, r"alpha=0.5 .* W alpha is at most 1"),
         (rules.lsgd("w", period=1, groups=[[0, 1]]), {"value": 1.0}, r"hold the workers \[0, 1\]"),
-        (rules.lsgd("w", period=1), {}, r"value=None: allowed for lsgd"),
-        (rules.mgrawa("w", period=1), {}, r"grad=None: allowed for mgrawa"),
-        (rules.lgrawa("w", period=1, norm_source="probe"), {}, r"probe_grad=None: .* lgrawa"),
+        (rules.lsgd("w", period=1), {}, r"lsgd needs .* value=None.*value=loss"),
+        (rules.mgrawa("w", period=1), {}, r"mgrawa needs .* grad=None.*compose"),
+        (rules.lgrawa("w", period=1, norm_source="probe"), {}, r"lgrawa .* probe_grad=None"),
         (rules.hierarchical_sgd("w", periods={1: 2}), {}, r"end with a group of all 3"),
     ],
 )

@@ -76,7 +76,7 @@ def test_it_asks_for_what_it_needs(name):
 
     trace(asked)
     for key in asked:
-        with pytest.raises(ValueError, match=f"^{key}=None: allowed for "):
+        with pytest.raises(ValueError, match=f"but got {key}=None"):
             trace({*asked} - {key})
 
 

@@ -160,10 +160,11 @@ def test_a_reduce_scatter_and_an_all_gather_send_the_bytes_of_the_all_reduce(nam
     for c in traffic.compiled(text):
         found[c.kind] += c.bytes
     shared = {"reduce-scatter": 4 * SPLIT, "all-gather": 4 * SPLIT}
-    weight = name != "easgd"
-    assert found == shared | {"all-reduce": 4 * (3 + 4 + weight)}
+    weight, checksum = (0, 3) if name == "easgd" else (1, 0)
+    assert found == shared | {"all-reduce": 4 * (3 + 4 + weight + checksum)}
     sent = lambda tx: sum(c.sent for c in traffic.Traffic.of(tx, draw(0), W).at(PERIOD - 1))
-    assert sent(tx) == sent(rules.RULES[name](workers.axis, period=PERIOD))
+    more = sent(tx) - sent(rules.RULES[name](workers.axis, period=PERIOD))
+    assert more == 4 * checksum * 2 * (W - 1) / W
 
 
 @pytest.mark.slow
