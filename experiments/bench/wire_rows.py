@@ -149,7 +149,7 @@ def rows() -> list[Row]:
         Row("dppf", hyper["dppf"], weighted),
         Row("diloco", hyper["diloco"], weighted),
         Row("slowmo", hyper["slowmo"], weighted),
-        Row("easgd", hyper["easgd"] | {"shard_state": W}, model),
+        Row("easgd", hyper["easgd"] | {"shard_state": W}, lambda m: all_reduce(4 * (m.d + 3))),
         Row("diloco", hyper["diloco"] | {"shard_state": W}, weighted),
         Row("decoupled", hyper["decoupled"], counted),
         Row("streaming_diloco", hyper["streaming_diloco"], fragment),

@@ -156,7 +156,8 @@ def rule(
 
     Whatever `init` computes from the values of the parameters is recomputed at the state's first
     local step, so weights may be loaded after `init`. The extra argument `keep_copies=True` (a
-    Python bool) leaves that out, for callers whose state is already what they want.
+    Python bool) leaves that out, for callers whose state is already what they want. So does an
+    `only` without "sync": in such loops a sync can come before a worker's first local step.
 
     The parts see the real floating-point leaves only, see `rules.leaves`; a tree without any is
     left alone. Raises a ValueError for updates that are the gradient.
@@ -210,7 +211,7 @@ def rule(
         if does.local and not empty:
             if axis is not None:
                 _check_not_replicated(axis, (params, updates))
-            if retake and not keep_copies:
+            if retake and does.sync and not keep_copies:
                 state = copies.retaken(init, state, params)
             if local is not None:
                 updates, state = acting(local)(updates, state)
