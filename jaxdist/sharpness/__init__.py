@@ -3,6 +3,11 @@
 `measure(loss, params, *, key, data, <options>) -> Measured(value, error)`; `MEASURES` names them
 all. Larger is sharper, for all but `pac_bayes_sigma`. Every measure runs compiled, on one worker's
 parameters; `jax.vmap` takes it to stacked workers, and sharded `batches` split it over devices.
+
+Parameters may be any pytree: its floating-point arrays are measured, and other leaves stay fixed.
+With `jax.custom_vjp` layers, the Hessian is the derivative of the gradient that `jax.grad`
+computes. It describes the loss if each rule is a true derivative with differentiable residuals.
+Rules that call opaque kernels are differentiated by finite differences, with a warning.
 """
 
 from collections.abc import Callable

@@ -10,6 +10,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist.flatness.noise import FilterAxis, filter_axes
+from jaxdist.sharpness.leaves import measured, split, unboxed_paths
 from jaxdist.trees import wide
 
 Params = Any
@@ -38,7 +39,7 @@ def filter_norms(params: Params, filter_axis: FilterAxis = "flax") -> Params:
         over = tuple(axis for axis in range(leaf.ndim) if axis not in kept)
         return jnp.sqrt(jnp.square(leaf).sum(over, keepdims=True))
 
-    return jax.tree_util.tree_map_with_path(one, wide(params))
+    return jax.tree_util.tree_map_with_path(one, wide(measured(params)))
 
 
 def balance_scales(params: Params, *, filter_axis: FilterAxis = "flax") -> Params:
@@ -56,19 +57,24 @@ def balance_scales(params: Params, *, filter_axis: FilterAxis = "flax") -> Param
             "flax" (the last, with exceptions for embeddings and attention).
 
     Returns:
-        A tree of arrays that broadcast to those of `params`.
+        A tree of arrays that broadcast to those of `params`, with None for leaves that are not
+        measured.
 
     Raises:
         ValueError: if a leaf does not have the axis.
     """
-    norms, treedef = jax.tree_util.tree_flatten_with_path(filter_norms(params, filter_axis))
+    tree = filter_norms(params, filter_axis)
+    norms, treedef = jax.tree.flatten(tree)
     layers: dict[Any, jax.Array] = {}
-    names = [(path[:-1], tuple(n for n in norm.shape if n > 1)) for path, norm in norms]
-    for name, (_, norm) in zip(names, norms, strict=True):
+    names = [
+        (path[:-1], tuple(n for n in norm.shape if n > 1))
+        for path, norm in zip(unboxed_paths(tree), norms, strict=True)
+    ]
+    for name, norm in zip(names, norms, strict=True):
         layers[name] = layers.get(name, 0) + norm.reshape(name[1])
     return treedef.unflatten(
         jnp.where(layers[name] > 0, layers[name], 1).reshape(norm.shape)
-        for name, (_, norm) in zip(names, norms, strict=True)
+        for name, norm in zip(names, norms, strict=True)
     )
 
 
@@ -108,6 +114,8 @@ def balance(
     released code (READ), which divide weights and multiply outputs by constants inside the network.
     The equivalent change of coordinates is derived.
     """
+    params, fixed = split(params)
     scales = balance_scales(params, filter_axis=filter_axis)
     hat = jax.tree.map(jnp.divide, wide(params), scales)
-    return hat, lambda hat: jax.tree.map(jnp.multiply, hat, scales)
+    restore = lambda hat: fixed.merge(jax.tree.map(jnp.multiply, measured(hat), scales))
+    return fixed.merge(hat), restore

@@ -10,6 +10,8 @@ import optax
 
 from jaxdist.checks import check_positive
 from jaxdist.sharpness.crossing import first_crossing
+from jaxdist.sharpness.derivatives import forward_or
+from jaxdist.sharpness.leaves import measured
 from jaxdist.sharpness.problem import Data, Measured, Params
 from jaxdist.sharpness.sampling import check_sampling, mean_and_error, moved, normal, samples
 from jaxdist.sharpness.whole import Balanced, Whole, check_finite, check_like, compute
@@ -111,7 +113,7 @@ def pac_bayes(
     if initial is not None:
         check_finite("initial", initial)
         check_like("initial", initial, params)
-    options |= {"initial": initial, "delta": delta}
+    options |= {"initial": measured(initial), "delta": delta}
     return compute(_pac_bayes, loss, params, key, data, balanced, **options)
 
 
@@ -123,7 +125,14 @@ def _sigma(at: Whole, key, *, epsilon, max_sigma, tolerance, num_samples, parall
         return samples(one, key, num_samples, parallel)
 
     sigma = first_crossing(lambda sigma: rises(sigma).mean(), epsilon, max_sigma, tolerance)
-    values, slopes = jax.jvp(rises, (sigma,), (jnp.ones_like(sigma),))
+
+    def rise_and_slope(key):  # differentiating `rises` in reverse would store every pass
+        noise = normal(key, at.params)
+        value, grad = at.value_and_grad(moved(at.params, sigma, noise))
+        return value - start, optax.tree.vdot(grad, noise)
+
+    in_reverse = lambda: samples(rise_and_slope, key, num_samples, parallel)
+    values, slopes = forward_or(rises, sigma, jnp.ones_like(sigma), in_reverse)
     return Measured(sigma, mean_and_error(values)[1] / slopes.mean())
 
 

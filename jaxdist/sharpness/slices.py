@@ -10,6 +10,7 @@ from jax import lax
 from jaxdist.checks import check_choice, check_integer, check_key, check_positive
 from jaxdist.flatness.noise import FilterAxis
 from jaxdist.sharpness.balance import filter_norms
+from jaxdist.sharpness.leaves import measured
 from jaxdist.sharpness.problem import Data, Params
 from jaxdist.sharpness.sampling import moved, normal
 from jaxdist.sharpness.whole import Whole, check_finite, check_like, compute
@@ -64,7 +65,7 @@ def direction(
             they are, "filter" takes each for one filter.
 
     Returns:
-        A tree like `params`, in float32 or wider.
+        A tree like `params`, in float32 or wider, with None for leaves that are not measured.
 
     Raises:
         ValueError: for a wrong option, or a leaf that does not have the axis.
@@ -72,7 +73,7 @@ def direction(
     Reference: Li et al., Visualizing the loss landscape of neural nets, 2018 (from memory).
     """
     check_choice("vectors", vectors, VECTORS)
-    params = wide(params)
+    params = wide(measured(params))
     drawn = normal(key, params)
 
     def one(x, z, x_norm, z_norm):
@@ -151,6 +152,7 @@ def loss_slice(
     for i, each in enumerate(directions):
         check_finite(f"directions[{i}]", each)
         check_like(f"directions[{i}]", each, params)
+    directions = tuple(measured(each) for each in directions)
     return compute(_slice, loss, params, None, data, directions=directions, span=span, num=num)
 
 
@@ -159,7 +161,8 @@ def barrier(loss: Callable, first: Params, second: Params, *, data: Data, num: i
 
         max over a in [0, 1] of L((1 - a) x + a y) - (1 - a) L(x) - a L(y)
 
-    With BatchNorm, the statistics are those that `loss` has, at every point.
+    With BatchNorm, the statistics are those that `loss` has, at every point. Leaves that are not
+    floating-point parameters come from `first`.
 
     Args:
         loss: a `Problem`, or a function of (params, batch).
@@ -187,7 +190,7 @@ def barrier(loss: Callable, first: Params, second: Params, *, data: Data, num: i
     check_integer("num", num, 2)
     check_finite("second", second)
     check_like("second", second, first)
-    return compute(_barrier, loss, first, None, data, second=second, num=num)
+    return compute(_barrier, loss, first, None, data, second=measured(second), num=num)
 
 
 def _slice(at: Whole, key, *, directions, span, num):

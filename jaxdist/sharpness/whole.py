@@ -13,8 +13,10 @@ from jax import lax
 
 from jaxdist.checks import check_choice
 from jaxdist.sharpness.balance import balance_scales
+from jaxdist.sharpness.derivatives import jacobian_product
+from jaxdist.sharpness.leaves import Fixed, hold, measured, split
 from jaxdist.sharpness.problem import Batch, Data, Measured, Params, Problem
-from jaxdist.trees import wide
+from jaxdist.trees import is_real, wide
 
 Balanced = bool | Callable[[Params], Params]
 Operator = Callable[[Params], Params]
@@ -76,16 +78,15 @@ class Whole:
         check_choice("curvature", curvature, CURVATURES)
         if curvature == "ggn":
             problem = need_problem(self.loss, 'curvature="ggn"')
-            return lambda v: self.mean(lambda batch: _ggn(problem, self.params, batch, v))
-        if len(self.stacks) == 1 and _sizes(self.stacks[0])[0] == 1:
+            one = functools.partial(_ggn, problem, self.params)
+        elif len(self.stacks) == 1 and _sizes(self.stacks[0])[0] == 1:
             # of one batch the gradient is computed once for all products
-            return jax.linearize(lambda p: self.value_and_grad(p)[1], self.params)[1]
-
-        def one(batch, v):
-            grad = lambda params: jax.grad(self.loss)(params, batch)
-            return jax.jvp(grad, (self.params,), (v,))[1]
-
-        return lambda v: self.mean(lambda batch: one(batch, v))
+            grad = lambda params: self.value_and_grad(params)[1]
+            return jacobian_product(grad, self.params, symmetric=True, reused=True)
+        else:
+            one = functools.partial(_hessian, self.loss, self.params)
+        jitted = jax.jit(one)  # the mode of differentiation is chosen once for each batch size
+        return lambda v: self.mean(lambda batch: jitted(batch, v))
 
 
 def need_problem(loss: Callable, what: str) -> Problem:
@@ -106,7 +107,7 @@ def compute(
 ) -> Any:
     """Checks what all measures are given, and runs `measure(whole, key, **options)` compiled.
 
-    Integers, strings, booleans and functions among the options are part of the compiled program;
+    Integers, strings and booleans among the options are part of the compiled program;
     numbers and arrays are its arguments, as are `params`, `key`, `data` and `Problem.extra`.
 
     Where the loss is NaN or infinite, a `Measured` is NaN. The derivatives of such a loss can be 0,
@@ -115,7 +116,7 @@ def compute(
     Args:
         measure: what to compute of a `Whole`.
         loss: a `Problem`, or a function of (params, batch).
-        params: one worker's parameters.
+        params: one worker's parameters. Leaves other than floating-point numbers stay fixed.
         key: a PRNG key, or None if `measure` draws nothing.
         data: a stack of batches `[N, B, ...]`, or a list of these.
         balanced: True measures in balanced coordinates (`balance`); a function is used in place
@@ -130,7 +131,7 @@ def compute(
     found = compute_at_any_loss(measure, loss, params, key, data, balanced, **options)
     if not isinstance(found, Measured):
         return found
-    finite = _has_finite_loss(_traceable(loss), params, data)
+    finite = _has_finite_loss(*_traceable(loss, params), data)
     return jax.tree.map(lambda value: jnp.where(finite, value, jnp.nan), found)
 
 
@@ -146,21 +147,23 @@ def compute_at_any_loss(
     """`compute` for a measure of the outputs alone, which stands even if the loss is not finite."""
     check_finite("params", params)
     _stacks(data)
-    loss = _traceable(loss)
-    static = {k: v for k, v in options.items() if isinstance(v, int | str) or callable(v)}
+    held, params = _traceable(loss, params)
+    static = {k: v for k, v in options.items() if isinstance(v, int | str)}
     dynamic = {k: v for k, v in options.items() if k not in static}
-    return _compiled(measure, tuple(static.items()), balanced, loss, params, key, data, dynamic)
+    return _compiled(measure, tuple(static.items()), balanced, held, params, key, data, dynamic)
 
 
 def check_finite(name: str, params: Params) -> None:
     """Raises a ValueError that names a leaf of `params` which is not finite; traced ones pass."""
-    leaves = jax.tree_util.tree_leaves_with_path(params)
+    # If nothing can be measured, the error names the first of the other leaves.
+    leaves = jax.tree.leaves_with_path(measured(params)) or jax.tree.leaves_with_path(params)
     if not leaves:
         raise ValueError(f"{name}={params}: allowed is at least one leaf")
     for path, leaf in leaves:
         where = f"{name} has in leaf {jax.tree_util.keystr(path, simple=True, separator='/')!r}"
-        if not jnp.issubdtype(jnp.result_type(leaf), jnp.floating):
-            raise ValueError(f"{where} {jnp.result_type(leaf)}: allowed are floating-point leaves")
+        if not hasattr(leaf, "dtype") or not is_real(leaf):
+            kind = getattr(leaf, "dtype", type(leaf).__name__)
+            raise ValueError(f"{where} {kind}: allowed are floating-point leaves")
         if not isinstance(leaf, jax.core.Tracer) and not (ok := jnp.isfinite(leaf)).all():
             raise ValueError(
                 f"{where} {ok.size - ok.sum()} values that are not finite of {ok.size}: allowed "
@@ -169,60 +172,79 @@ def check_finite(name: str, params: Params) -> None:
 
 
 def check_like(name: str, tree: Params, params: Params) -> None:
-    """Raises a ValueError unless `tree` has the leaves of `params`."""
-    shapes, wanted = (jax.tree.map(jnp.shape, each) for each in (tree, params))
-    if shapes != wanted:
+    """Raises a ValueError unless `tree` has the measured leaves of `params`."""
+    trees = measured(tree), measured(params)
+    ours, theirs = (jax.tree.flatten(each) for each in trees)
+    if ours[1] != theirs[1] or [x.shape for x in ours[0]] != [x.shape for x in theirs[0]]:
+        shapes, wanted = (jax.tree.map(jnp.shape, each) for each in trees)
         raise ValueError(f"{name} of shapes {shapes}: allowed are those of params, {wanted}")
 
 
 @functools.partial(jax.jit, static_argnums=(0, 1, 2))
-def _compiled(measure, static, balanced, loss, params, key, data, dynamic) -> Measured:
-    params = wide(params)
+def _compiled(measure, static, balanced, held, params, key, data, dynamic) -> Measured:
+    loss, params = held.restore(), wide(params)
     if balanced:
         scales = (balance_scales if balanced is True else balanced)(params)
-        params, loss = jax.tree.map(jnp.divide, params, scales), _rescaled(loss, scales)
+        loss = _composed(loss, lambda hat: jax.tree.map(jnp.multiply, hat, scales))
+        params = jax.tree.map(jnp.divide, params, scales)
         if dynamic.get("initial") is not None:
             dynamic |= {"initial": jax.tree.map(jnp.divide, dynamic["initial"], scales)}
     return measure(Whole(loss, params, data), key, **dict(static), **dynamic)
 
 
 @jax.jit
-def _has_finite_loss(loss: Callable, params: Params, data: Data) -> jax.Array:
+def _has_finite_loss(held: "_Held", params: Params, data: Data) -> jax.Array:
     """A program of its own, which all measures of one problem share."""
     params = wide(params)
-    return jnp.isfinite(Whole(loss, params, data)(params))
+    return jnp.isfinite(Whole(held.restore(), params, data)(params))
 
 
-@functools.partial(jax.tree_util.register_dataclass, data_fields=[], meta_fields=["fn"])
+@functools.partial(
+    jax.tree_util.register_dataclass, data_fields=["extra", "fixed"], meta_fields=["loss"]
+)
 @dataclasses.dataclass(frozen=True)
-class _Plain:
-    """A loss that is a function, as an argument of compiled code."""
+class _Held:
+    """A loss and the leaves that stay fixed, as an argument of compiled code."""
 
-    fn: Callable[[Params, Batch], jax.Array]
+    loss: Callable
+    extra: Fixed
+    fixed: Fixed
 
-    def __call__(self, params, batch):
-        return self.fn(params, batch)
+    def restore(self) -> Callable:
+        """The loss as a function of the measured leaves."""
+        loss = self.loss
+        if isinstance(loss, Problem):
+            loss = dataclasses.replace(loss, extra=self.extra.merge())
+        return _composed(loss, self.fixed.merge)
 
 
-def _traceable(loss: Callable) -> Callable:
-    return loss if isinstance(loss, Problem) else _Plain(loss)
+def _traceable(loss: Callable, params: Params) -> tuple[_Held, Params]:
+    params, fixed = split(params)
+    if isinstance(loss, Problem):
+        return _Held(dataclasses.replace(loss, extra=()), hold(loss.extra), fixed), params
+    return _Held(loss, hold(()), fixed), params
 
 
-def _rescaled(loss: Callable, scales: Params) -> Callable:
-    """The loss as a function of params / scales."""
-    restore = lambda params: jax.tree.map(jnp.multiply, params, scales)
+def _composed(loss: Callable, restore: Callable[[Params], Params]) -> Callable:
+    """The loss of `restore(params)`."""
     if isinstance(loss, Problem):
         predict = lambda params, *inputs: loss.predict(restore(params), *inputs)
         return dataclasses.replace(loss, predict=predict)
     return lambda params, batch: loss(restore(params), batch)
 
 
+def _hessian(loss: Callable, params: Params, batch: Batch, v: Params) -> Params:
+    grad = lambda params: jax.grad(loss)(params, batch)
+    return jacobian_product(grad, params, symmetric=True)(v)
+
+
 def _ggn(problem: Problem, params: Params, batch: Batch, v: Params) -> Params:
     x, y = problem.parts(batch)
     predict = lambda params: problem.predict(params, x, *problem.extra)
-    logits, tangent = jax.jvp(predict, (params,), (v,))
+    logits, pull = jax.vjp(predict, params)
+    tangent = jacobian_product(predict, params)(v)
     of_logits = jax.grad(lambda logits: problem.loss(logits, y))
-    (back,) = jax.vjp(predict, params)[1](jax.jvp(of_logits, (logits,), (tangent,))[1])
+    (back,) = pull(jacobian_product(of_logits, logits, symmetric=True)(tangent))
     return back
 
 
