@@ -62,36 +62,5 @@ def filtered(fn: Callable) -> Callable:
     return call
 
 
-class Program:
-    """A jitted function that can also be called with whole Equinox modules.
-
-    Arguments that are all arrays go straight to the jitted function, whose attributes (`lower`,
-    `trace`) are those of this object.
-
-    Args:
-        fn: the function to compile.
-        compile: turns it into a jitted function.
-    """
-
-    def __init__(self, fn: Callable, compile: Callable[[Callable], Callable]):
-        self._jitted = compile(fn)
-        self._filtered = filtered(compile(lambda *args: hide(fn(*show(args)))))
-        self._has_modules = False
-        functools.update_wrapper(self, self._jitted, updated=())
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        if not self._has_modules:
-            try:
-                return self._jitted(*args, **kwargs)
-            except (TypeError, ValueError):  # looking for modules first would slow every step
-                if len(jax.tree.leaves(hide(args))) == len(jax.tree.leaves(args)):
-                    raise
-                self._has_modules = True
-        return self._filtered(*args, **kwargs)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(object.__getattribute__(self, "_jitted"), name)
-
-
 def _is_static(x: Any) -> bool:
     return isinstance(x, _Static)

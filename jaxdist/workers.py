@@ -189,23 +189,13 @@ class Workers:
             compiler_options: XLA's, as in `jax.jit`; they go before those that `overlap` brings.
 
         Returns:
-            The jitted function of stacked arrays `[W, ...]`. The leaves of Equinox modules that are
-            not arrays are static, as in `equinox.filter_jit`.
+            The jitted function of stacked arrays `[W, ...]`. Like any `jax.jit`, it takes arrays
+            only: split an Equinox module with `equinox.partition`.
 
         Raises:
             ValueError: when it is called, if an array of the workers has no first axis of length W.
         """
-        compile = lambda fn: self._jit(fn, donate_argnums, overlap, dict(compiler_options or {}))
-        return _equinox.Program(fn, compile)
-
-    def _jit(
-        self,
-        fn: Callable,
-        donate_argnums: int | Sequence[int],
-        overlap: bool,
-        options: dict[str, Any],
-    ) -> Callable:
-        k = self.per_device
+        k, options = self.per_device, dict(compiler_options or {})
         if overlap:
             chips = [*self.mesh.devices.flat]
             split = len(chips) > self.mesh.shape["worker"]

@@ -79,19 +79,21 @@ def test_workers_place_and_sync_whole_models(devices):
     workers = Workers.create(2, devices=jax.devices()[:devices])
     tx = rules.compose(optax.sgd(0.1), "local_sgd", workers.axis, period=1)
 
-    def sync(shared, params):
-        state = tx.init(eqx.filter(params, eqx.is_array))
-        return shared, (rules.communicate(tx, state, params, step=0)[0], params[0](2.0))
-
-    program, both = workers.spmd(sync), workers.put(tree([-1, 5]))
+    both = workers.put(tree([-1, 5]))
     assert both[0].kernel.sharding == workers.shardings(both)[0].kernel == workers.sharding
-    for _ in range(2):  # the first call finds the modules, the second remembers them
-        shared, (synced, outputs) = program(workers.put_shared(tree(9)), both)
-        check(shared, 9)
-        check(synced, [2, 2])
-        assert outputs.tolist() == [0, 10]
+    check(workers.put_shared(tree(9)), 9)
+    arrays, static = eqx.partition(both, eqx.is_array)
+
+    def sync(shared, arrays):
+        model = eqx.combine(arrays, static)
+        synced, _ = rules.communicate(tx, tx.init(arrays), model, step=0)
+        return shared, (eqx.filter(synced, eqx.is_array), model[0](2.0))
+
+    _, (synced, outputs) = workers.spmd(sync)(0, arrays)
+    check(eqx.combine(synced, static), [2, 2])
+    assert outputs.tolist() == [0, 10]
     with pytest.raises(ValueError, match=r"kernel of shape \[3\]"):
-        workers.spmd(sync)(0, tree([1, 2, 3]))
+        workers.put(tree([1, 2, 3]))
 
 
 KERNEL, SPEC = np.zeros((1, 2, 8)), P("tensor", None)  # by default the longer axis is sharded

@@ -152,35 +152,14 @@ def compose(
     def chain(part: optax.GradientTransformation) -> optax.GradientTransformationExtraArgs:
         return optax.chain(part, optimizer) if chosen.first else optax.chain(optimizer, part)
 
-    plain = chain(made)
-
     def init(params):
-        state = plain.init(params)
+        state = chain(made).init(params)
         check_order(state)
         return state
 
-    def update(updates, state, params=None, **extra):
-        grads = updates
-        local = base.parts(extra.get("only", base.PARTS)).local  # else the input is no gradient
-        if extra.get("grad") is not None or not local:
-            return plain.update(grads, state, params, **extra)
-
-        # Only the rule receives `grad`: some optimizers reject arguments that they do not know.
-        def with_grad(updates, state, params=None, **extra):
-            # After an optimizer that changes nothing, the input may be a finished step.
-            if not _same(updates, grads) or "grad" in chosen.asks(chosen.options(**hyper)):
-                extra["grad"] = grads
-            return made.update(updates, state, params, **extra)
-
-        given = optax.GradientTransformationExtraArgs(made.init, with_grad)
-        return chain(given).update(grads, state, params, **extra)
-
+    needs_grad = lambda: "grad" in chosen.asks(chosen.options(**hyper))
+    update = base.passing_gradient(chain, made, needs_grad)
     return optax.GradientTransformationExtraArgs(init, update)
-
-
-def _same(updates: optax.Updates, grads: optax.Updates) -> bool:
-    """Whether every array of `updates` is one of `grads`."""
-    return {*map(id, jax.tree.leaves(updates))} <= {*map(id, jax.tree.leaves(grads))}
 
 
 def communicate(

@@ -231,6 +231,44 @@ def rule(
     return optax.GradientTransformationExtraArgs(starting(init), update)
 
 
+def passing_gradient(
+    chain: Callable[[optax.GradientTransformation], optax.GradientTransformationExtraArgs],
+    made: optax.GradientTransformationExtraArgs,
+    needs_grad: Callable[[], bool],
+) -> Callable[..., tuple[optax.Updates, optax.OptState]]:
+    """The `update` of `chain(made)`, which hands its input to the rule `made` as `grad`.
+
+    Args:
+        chain: chains a rule with the local optimizer.
+        made: the rule.
+        needs_grad: whether the rule reads the gradient.
+    """
+    plain = chain(made)
+
+    def update(updates, state, params=None, **extra):
+        grads = updates
+        local = parts(extra.get("only", PARTS)).local  # else the input is no gradient
+        if extra.get("grad") is not None or not local:
+            return plain.update(grads, state, params, **extra)
+
+        # Only the rule receives `grad`: some optimizers reject arguments that they do not know.
+        def with_grad(updates, state, params=None, **extra):
+            # After an optimizer that changes nothing, the input may be a finished step.
+            if not _same(updates, grads) or needs_grad():
+                extra["grad"] = grads
+            return made.update(updates, state, params, **extra)
+
+        given = optax.GradientTransformationExtraArgs(made.init, with_grad)
+        return chain(given).update(grads, state, params, **extra)
+
+    return update
+
+
+def _same(updates: optax.Updates, grads: optax.Updates) -> bool:
+    """Whether every array of `updates` is one of `grads`."""
+    return {*map(id, jax.tree.leaves(updates))} <= {*map(id, jax.tree.leaves(grads))}
+
+
 def starting(init: Callable[[Params], State]) -> optax.TransformInitFn:
     """The `init` of a transformation: of the real leaves, with arrays of its own.
 
