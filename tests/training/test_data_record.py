@@ -171,3 +171,11 @@ def test_inputs_of_another_shape_or_range_raise():
     unit = dataclasses.replace(data, scale=1.0)
     with pytest.raises(ValueError, match="Divide them by 255"):
         as_batch(IMAGES, (IMAGES[:1] / 255,), unit)
+
+
+def test_rows_of_a_table_may_be_lists_and_must_have_every_feature():
+    source = TreeSource((np.zeros((2, 2), np.float32), np.arange(2)))
+    data, example = Dataset(source, source, (2,), 2, feature_names=("a", "b")), source[np.arange(1)]
+    assert as_batch([[1.0, 2.0]], example, data)[0].tolist() == [[1.0, 2.0]]
+    with pytest.raises(ValueError, match="1 features; expected 2"):
+        as_batch([[1.0]], example, data)
