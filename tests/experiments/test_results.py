@@ -70,7 +70,7 @@ def parse(command, monkeypatch):
         if "--rule" in given:  # one rule is enough, and each takes a while
             first = given.index("--rule") + 2
             while not given[first].startswith("--"):
-                assert given.pop(first) in jaxdist.rules.RULES
+                assert jaxdist.recipes.load("digits", given.pop(first))  # a name, or one with options
         monkeypatch.setattr(cli, "start", stop)
         monkeypatch.setattr(jaxdist.preflight, "target", stop)
     else:
