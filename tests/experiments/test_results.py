@@ -70,7 +70,7 @@ def parse(command, monkeypatch):
         if "--rule" in given:  # one rule is enough, and each takes a while
             first = given.index("--rule") + 2
             while not given[first].startswith("--"):
-                assert jaxdist.recipes.load("digits", given.pop(first))  # a name, or one with options
+                assert jaxdist.recipes.load("digits", given.pop(first))  # may have options
         monkeypatch.setattr(cli, "start", stop)
         monkeypatch.setattr(jaxdist.preflight, "target", stop)
     else:
