@@ -2,7 +2,6 @@
 
 import dataclasses
 import functools
-import logging
 import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -12,12 +11,12 @@ import jax
 import numpy as np
 import optax
 
-from jaxdist import rules, training
-from jaxdist.checks import LARGEST, local_path
+from jaxdist import rules
+from jaxdist.checks import LARGEST
 from jaxdist.clock import Timeline
+from jaxdist.config import opening
 from jaxdist.config.clients import clocked, federated, rounds_within, seen
-from jaxdist.config.components import component
-from jaxdist.config.config import Augment, Config, Mesh, completed, read_run
+from jaxdist.config.config import Augment, Config, completed
 from jaxdist.config.inherited import inherited
 from jaxdist.config.optimizers import LOG_LINEAR, by_step
 from jaxdist.config.pace import is_bounded, pace
@@ -25,14 +24,11 @@ from jaxdist.config.parts import layered, make_attack, make_model, make_task, no
 from jaxdist.config.places import places
 from jaxdist.data import Dataset, Sampler, with_flipped_labels
 from jaxdist.models import Model
-from jaxdist.specs import Specs, tensor_parallel
-from jaxdist.training import Loaded, Portable, Run, Start, data_record, portable, record, targets
+from jaxdist.training import Loaded, Run, Start, targets
 from jaxdist.training.rates import Stretched
 from jaxdist.training.way import Way
 from jaxdist.training.ways import EveryStep, Overlap, Rounds
 from jaxdist.workers import Workers
-
-log = logging.getLogger(__name__)
 
 
 def build(config: Config, devices: Sequence[jax.Device] | None = None) -> Run:
@@ -119,99 +115,7 @@ def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None
         ValueError: if the folder holds no run or no such checkpoint, one that is damaged, or a part
             of the run is of a user's own file that was not run.
     """
-    folder = local_path("workdir", workdir)
-    if run is not None:
-        return training.load(folder, run, step=step)
-    if not (folder / record.CONFIG).is_file():
-        raise ValueError(f"workdir={str(workdir)!r} holds no run ({record.CONFIG})")
-    described = read_run(folder / record.CONFIG)
-    alone = component("teacher", "none")
-    config = dataclasses.replace(
-        described, mesh=Mesh(), overlap="inside", wandb=None, teacher=alone
-    )
-    config = dataclasses.replace(config, workers=config.workers or _workers(folder))
-    most = min(jax.device_count(), config.workers)
-    number = next(n for n in range(most, 0, -1) if config.workers % n == 0)
-    config, absent = _on_recorded_data(config, folder)
-    for source in absent:
-        source.probing = True
-    built = build(config, jax.devices()[:number])
-    built = dataclasses.replace(built, description=described.plain())
-    loaded = training.load(folder, built, step=step)
-    for source in absent:
-        source.probing = False
-    return loaded
-
-
-def _on_recorded_data(config: Config, folder: Path) -> tuple[Config, list[data_record.Absent]]:
-    """The configuration with the data set that a run has recorded, and its absent sources.
-
-    Raises:
-        ValueError: if the run has recorded nothing and its data cannot be read.
-    """
-    recorded = record.recorded_data(folder)
-    try:
-        dataset = config.data()
-        if recorded is not None:
-            dataset = _as_recorded(dataset, recorded, folder)
-    except (ValueError, OSError, ImportError) as error:
-        if recorded is None:
-            raise ValueError(
-                f"{error}. The run in {str(folder)!r} was saved before jaxdist 0.3.0, so opening "
-                f"it needs its training data: put the data back at that path"
-            ) from error
-        reason = f"the examples of the run in {str(folder)!r} are unavailable: {error}"
-        return _without_examples(config, recorded, reason)
-    return dataclasses.replace(config, data=config.data.made_by(lambda: dataset)), []
-
-
-def _as_recorded(dataset: Dataset, recorded: data_record.Record, folder: Path) -> Dataset:
-    """The examples that are there now, with the fields that the run was trained with.
-
-    Raises:
-        ValueError: if they are of another number, shape or set of classes.
-    """
-    now = data_record.describe(dataset, recorded)
-    if not (changes := "; ".join(data_record.differences(recorded, now))):
-        return dataset
-    if not data_record.interchangeable(recorded, now):
-        raise ValueError(f"the data has been replaced since training ({changes})")
-    log.warning(
-        "the data of %s has changed since training (%s); the model keeps its own normalisation",
-        folder,
-        changes,
-    )
-    return data_record.restored(recorded, dataset.train, dataset.test)
-
-
-def _without_examples(
-    config: Config, recorded: data_record.Record, reason: str
-) -> tuple[Config, list[data_record.Absent]]:
-    """A configuration with the same model and state that reads no examples."""
-    sources = [data_record.Absent(recorded[split], reason) for split in data_record.SPLITS]
-    dataset, sizes = data_record.restored(recorded, *sources), recorded["shards"]
-
-    def split(source: Any, number: int, seed: int) -> list[np.ndarray]:
-        if number != len(sizes):  # the base workers of an elastic run
-            return component("shards", "iid")(source, number, seed)
-        return np.split(np.arange(sum(sizes)) % len(source), np.cumsum(sizes)[:-1])
-
-    slot = "shards" if config.algorithm() is None else "partition"
-    changes: dict[str, Any] = {
-        "data": config.data.made_by(lambda: dataset),
-        slot: getattr(config, slot).made_by(split),
-        "label_noise": 0.0,
-        "federated": dataclasses.replace(config.federated, features=None),
-    }
-    if config.attack.factory == "label_flip":
-        changes["attack"] = component("attack", "none")
-    return dataclasses.replace(config, **changes), sources
-
-
-def _workers(folder: Path) -> int:
-    """How many workers there were, of a run that had as many as there were devices."""
-    devices = record.read_json(folder / record.CONFIG)["devices"]
-    return devices["mesh"]["worker"] * devices["workers_per_device"]
+    return opening.open_run(workdir, run, step, build)
 
 
 def _paced(
@@ -248,7 +152,9 @@ def _paced(
     if steps > LARGEST:
         raise ValueError(f"epochs={config.epochs}, {steps:.2g} steps: allowed are up to {LARGEST}")
     model = make_model(config, dataset)
-    workers, *others = (_over_tensor(each, config, model) for each in (workers, *others))
+    workers, *others = (
+        config.mesh.split(each, model, config.model.factory) for each in (workers, *others)
+    )
     rule, options = config.rule.factory, config.rule.options()
     row = rules.row(rule)
     _check_shares(config, options)
@@ -273,20 +179,6 @@ def _paced(
         way=_way(config, next(iter(others), None)),
     )
     return pace(config, run, make)
-
-
-def _over_tensor(workers: Workers, config: Config, model: Model) -> Workers:
-    """The workers, with the model's parameters split as it says over their axis "tensor"."""
-    if config.mesh.tensor == 1:
-        return workers
-    if model.tensor_axis is None:
-        raise ValueError(
-            f"mesh.tensor={config.mesh.tensor}: allowed is 1, as the model "
-            f"{config.model.factory!r} does not say how its parameters are split"
-        )
-    params, _ = jax.eval_shape(model.init, jax.random.key(0))
-    specs = tensor_parallel(params, model.tensor_axis, config.mesh.tensor)
-    return dataclasses.replace(workers, specs=Specs.read(specs, ("tensor",)))
 
 
 def _run(
@@ -355,34 +247,8 @@ def _check_shares(config: Config, options: dict[str, Any]) -> None:
 def _start(config: Config) -> Start | None:
     if config.start is None:
         return None
-    read = functools.partial(_read_start, config.start, config.start_from)
+    read = functools.partial(opening.read_start, config.start, config.start_from, build)
     return Start(read, config.start_prefix)
-
-
-def _read_start(path: str, which: str) -> Portable:
-    """The model that a run begins from: one of a run's, or what `portable.read` gives.
-
-    Raises:
-        ValueError: as these, or if several processes would open a run.
-    """
-    on_hub = path.startswith(portable.HUB)
-    origin = {"from": path if on_hub else str(local_path("start", path).absolute())}
-    try:
-        if portable.is_one_model(path):
-            model = portable.read(path)
-            return model._replace(about=_of_file(model.about) | origin)
-        if jax.process_count() > 1:
-            raise ValueError(
-                "a run cannot be opened by several processes: allowed is a file, which "
-                "jaxdist export makes of it"
-            )
-        return load(path).portable(which, **origin)
-    except ValueError as error:
-        raise ValueError(f"start={path!r}: {error}") from None
-
-
-def _of_file(about: dict[str, str]) -> dict[str, str]:
-    return {name: about[name] for name in ("run", "which", "step") if name in about}
 
 
 def _way(config: Config, others: Workers | None) -> Way:

@@ -13,6 +13,7 @@ from jaxdist._compat.table import VALUES as OLD_VALUES
 from jaxdist.checks import check_above, check_integer, check_least
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_plain
+from jaxdist.config.mesh import Mesh
 from jaxdist.config.speed import Clock
 from jaxdist.data import make_augment
 from jaxdist.data.ahead import check_grain
@@ -44,36 +45,6 @@ class Augment:
     def make(self) -> Callable[[jax.Array, jax.Array], jax.Array] | None:
         """The function `augment(x, key) -> x` of a batch, or None where nothing changes."""
         return None if self == Augment() else make_augment(**dataclasses.asdict(self))
-
-
-@dataclasses.dataclass(frozen=True)
-class Mesh:
-    """How one worker is sharded across devices.
-
-    Attributes:
-        fsdp: Devices per worker for fully sharded data parallelism, which shards parameters and
-            batch.
-        tensor: Devices per worker for tensor parallelism, which shards matrices but not the batch.
-            It needs a model that supports it, such as the Transformer, and cannot be combined with
-            fsdp.
-    """
-
-    fsdp: int = 1
-    tensor: int = 1
-
-    def __post_init__(self):
-        for name, size in vars(self).items():
-            check_integer(f"mesh.{name}", size, 1)
-        if self.fsdp > 1 and self.tensor > 1:  # XLA's partitioner (jax 0.10) ends the process
-            raise ValueError(
-                f"mesh.fsdp={self.fsdp}, mesh.tensor={self.tensor}: allowed is one of them, the "
-                f"other 1"
-            )
-
-    @property
-    def devices(self) -> int:
-        """Those of a worker."""
-        return self.fsdp * self.tensor
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -157,7 +128,7 @@ class Config:
     partition: Component = dataclasses.field(default_factory=lambda: component("partition", "iid"))
     augment: Augment = Augment()
     clock: Clock = dataclasses.field(default_factory=Clock)
-    mesh: Mesh = Mesh()
+    mesh: Mesh = Mesh()  # noqa: RUF009 (it is frozen)
     federated: Federated = dataclasses.field(default_factory=Federated)
     workers: int = 8
     epochs: float = 10.0

@@ -12,7 +12,7 @@ import pytest
 import jaxdist
 from jaxdist import recipes
 from jaxdist.cli import export
-from jaxdist.config import SLOTS, build, building, register
+from jaxdist.config import SLOTS, build, opening, register
 from jaxdist.data import Dataset, SlowSource, TreeSource, digits
 from jaxdist.training import data_record, portable, record
 from jaxdist.training.inputs import as_batch
@@ -115,7 +115,7 @@ def test_a_federated_run_has_the_same_state_without_its_examples():
     config = recipes.load("federated_digits", algorithm="scaffold", label_noise=0.1)
     run = build(config)
     recorded = json.loads(json.dumps(record._describe_data(run)))
-    without, _ = building._without_examples(config, recorded, "gone")
+    without, _ = opening._without_examples(config, recorded, "gone")
     shapes = lambda run: jax.tree.map(lambda x: (x.shape, x.dtype), abstract(run))
     assert shapes(build(without)) == shapes(run)
 
