@@ -114,7 +114,7 @@ def finite(tree: Tree) -> jax.Array:
     """
     num = num_workers(tree)
     ok = [
-        jnp.isfinite(x).reshape(num, -1).all(1) if _is_number(x) else jnp.ones(num, bool)
+        jnp.isfinite(x).all(tuple(range(1, x.ndim))) if _is_number(x) else jnp.ones(num, bool)
         for x in jax.tree.leaves(tree)
     ]
     return jnp.stack(ok).all(0)

@@ -51,6 +51,11 @@ def diverged(state: TrainState) -> bool:
     return not _any_finite(state.params, state.model_state, state.step.sharding).item()
 
 
+def lowered(state: TrainState) -> jax.stages.Lowered:
+    """The program of `diverged`, for a state or its shapes."""
+    return _any_finite.lower(state.params, state.model_state, state.step.sharding)
+
+
 @functools.partial(jax.jit, static_argnums=2)
 def _any_finite(params: Any, model_state: Any, sharding: jax.sharding.Sharding) -> jax.Array:
     healthy = stacked.finite(params)

@@ -16,7 +16,7 @@ from jaxdist import stacked
 from jaxdist.data import SlowSource
 from jaxdist.rules import diagnostics
 from jaxdist.traffic import Traffic
-from jaxdist.training import multihost, rates, record
+from jaxdist.training import divergence, multihost, rates, record
 from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.events import EventsWriter
 from jaxdist.training.feed import Progress
@@ -24,6 +24,7 @@ from jaxdist.training.looks import looks
 from jaxdist.training.metrics import MetricsWriter, by_layer, plain
 from jaxdist.training.progress import Show
 from jaxdist.training.run import Run
+from jaxdist.training.state import abstract
 from jaxdist.training.stopwatch import Stopwatch
 from jaxdist.training.tracker import WandbWriter
 
@@ -267,10 +268,25 @@ class RunLog:
         return {"steps_per_second": rate, "input_wait": wait}
 
 
+def programs(run: Run) -> dict[str, jax.stages.Lowered]:
+    """The programs that read the whole state to watch a run, lowered from shapes.
+
+    Of the step's metrics, which are a few numbers for each worker, only the loss is included.
+    """
+    workers, state = run.workers, abstract(run)
+    observe, *_ = _programs(workers.sharding, workers.replicated, run.way.equal_steps)
+    rows = functools.partial(jax.ShapeDtypeStruct, (workers.num,), sharding=workers.sharding)
+    metrics, sums = {"loss": rows(np.float32)}, (rows(bool), rows(np.float32))
+    return {
+        "logging": observe.lower(state.params, metrics, sums, np.float32(1)),
+        "divergence check": divergence.lowered(state),
+    }
+
+
 @functools.lru_cache(maxsize=4)
 def _programs(
     rows: jax.sharding.Sharding, everywhere: jax.sharding.Sharding, equal_steps: bool
-) -> tuple[Callable, Callable, Callable]:
+) -> tuple[jax.stages.Wrapped, ...]:
     """What a log compiles, for all runs on the same devices: observe, look_over, gather."""
 
     def observe(params, metrics, sums, number):

@@ -103,6 +103,21 @@ def with_workers(run: Run, num: int) -> TrainState:
     return state.after(state.step, jax.tree.map(one, state.own))
 
 
+def programs(run: Run, saved_workers: int | None = None) -> dict[str, jax.stages.Lowered]:
+    """The program that revives workers, lowered from shapes.
+
+    Args:
+        run: the run.
+        saved_workers: the workers of a checkpoint; adds the programs that resume from it.
+    """
+    found = {"revive": jax.jit(make_revive(run), donate_argnums=0).lower(abstract(run))}
+    if saved_workers not in (None, run.workers.num):
+        found["resize"] = jax.jit(make_resize(run, saved_workers)).lower(
+            with_workers(run, saved_workers)
+        )
+    return found
+
+
 def _moves(x: jax.Array) -> bool:
     """Whether a parameter is trained, rather than an integer or a random key that comes along."""
     return jnp.issubdtype(x.dtype, jnp.inexact)

@@ -55,13 +55,22 @@ def create(run: Run) -> TrainState:
     Raises:
         ValueError: if the run has a start that cannot be read, or does not fit its model.
     """
+    given = {} if run.start is None else run.start.given(jax.eval_shape(lambda: initial_model(run)))
+    return _creation(run)(given)
+
+
+def programs(run: Run) -> dict[str, jax.stages.Lowered]:
+    """The program of `create`, lowered from shapes; the run's start is not read."""
+    return {"create": _creation(run).lower({})}
+
+
+def _creation(run: Run) -> jax.stages.Wrapped:
     place = jax.tree.map(lambda x: x.sharding, abstract(run))
     options = None
     if run.workers.mesh.devices.flat[0].platform == "cpu":
         options = {"xla_backend_optimization_level": 1}  # same numbers, half the time to compile
-    given = {} if run.start is None else run.start.given(jax.eval_shape(lambda: initial_model(run)))
     make = lambda given: _initial(run, given)
-    return jax.jit(make, out_shardings=place, compiler_options=options)(given)
+    return jax.jit(make, out_shardings=place, compiler_options=options)
 
 
 def initial_model(run: Run) -> tuple[Any, Any]:
