@@ -19,6 +19,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+BAD_INPUT = 2
+"""The exit status for a wrong argument. Running the command again cannot help."""
+
+DIVERGED = 3
+"""The exit status of a run that diverged. Running the command again repeats the failure."""
+
 
 class Parser(argparse.ArgumentParser):
     """A parser that knows no abbreviations, and refuses a flag that is given twice.
@@ -76,6 +82,37 @@ def path(text: str) -> Path:
         return local_path("it", text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def location(text: str) -> Any:
+    """A local path or a bucket address as an argument of a command: `type=location`."""
+    from jaxdist import storage
+
+    try:
+        return storage.path("it", text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def add_unfinished_status(parser: argparse.ArgumentParser) -> None:
+    """Adds `--unfinished_status N`, whose value is for `clean_errors`."""
+    parser.add_argument(
+        "--unfinished_status",
+        "--unfinished-status",
+        type=_unfinished_status,
+        default=0,
+        metavar="N",
+        help="exit status after SIGTERM has saved an unfinished run, such as 75 (default: 0)",
+    )
+
+
+def _unfinished_status(text: str) -> int:
+    if not (text.isdecimal() and (int(text) == 0 or DIVERGED < int(text) <= 125)):
+        raise argparse.ArgumentTypeError(
+            f"{text}: expected 0, or a status from 4 to 125, such as 75 (1 means failure, 2 bad "
+            "input and 3 divergence, and shells reserve those above 125)"
+        )
+    return int(text)
 
 
 def peek(parser: argparse.ArgumentParser, argv: Sequence[str], needed: str) -> argparse.Namespace:
@@ -273,12 +310,12 @@ def check_devices() -> None:
 
 
 @contextlib.contextmanager
-def clean_errors(traceback: bool) -> Iterator[None]:
+def clean_errors(traceback: bool, unfinished_status: int = 0) -> Iterator[None]:
     """Ends the program with one line: with status 2 where an argument turns out to be wrong.
 
     An error that comes through a file of the user's own names its line there. A run that was
-    stopped and is saved ends with status 0; one that lost a process, or could not write a file,
-    with 1; one that diverged, with 3.
+    stopped and is saved ends with `unfinished_status`; one that lost a process, or could not write
+    a file, with 1; one that diverged, with 3.
     """
     try:
         yield
@@ -288,7 +325,7 @@ def clean_errors(traceback: bool) -> Iterator[None]:
         from jaxdist.config import own
 
         print(f"error: {own.located(error) or error}", file=sys.stderr)
-        raise SystemExit(2) from None
+        raise SystemExit(BAD_INPUT) from None
     except KeyboardInterrupt:
         print(
             "interrupted: the same command resumes from the last checkpoint, if any",
@@ -303,16 +340,16 @@ def clean_errors(traceback: bool) -> Iterator[None]:
 
         if isinstance(error, divergence.DivergedError) and not traceback:
             print(f"error: {error}", file=sys.stderr, flush=True)
-            raise SystemExit(3) from None
+            raise SystemExit(DIVERGED) from None
         failed = isinstance(error, faults.LostProcessError | OSError)
         if not (traceback or failed or isinstance(error, faults.PreemptedError)):
             if (message := own.located(error)) is None:
                 raise
             print(f"error: {message}", file=sys.stderr)
-            raise SystemExit(2) from None
-        if traceback:
+            raise SystemExit(BAD_INPUT) from None
+        if traceback and not (unfinished_status and isinstance(error, faults.PreemptedError)):
             raise
         print(f"{'error: ' * failed}{own.located(error) or error}", file=sys.stderr, flush=True)
         if failed and not isinstance(error, saving.SaveError):  # in which all processes fail
             multihost.leave(1)
-        raise SystemExit(int(failed)) from None
+        raise SystemExit(1 if failed else unfinished_status) from None

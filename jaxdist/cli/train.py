@@ -51,8 +51,9 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument(
         "--workdir", type=cli.path, help="folder for metrics, plots and checkpoints"
     )
+    cli.add_unfinished_status(parser)
     given = cli.peek(parser, argv, "config")
-    with cli.clean_errors(given.traceback):
+    with cli.clean_errors(given.traceback, given.unfinished_status):
         cli.run_imports(given.imports)
         rule = cli.single("--rule", given.rules)
         algorithm = cli.single("--algorithm", given.algorithms)
@@ -79,6 +80,8 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
             progress: Show a progress bar.
             profile: Trace a few early steps into WORKDIR/profile, for XProf and Perfetto.
             allow_changed_data: Resume although the data differs from what the run was trained on.
+            unfinished_status: Exit status of a run that saved and stopped early on SIGTERM. Use 75
+                so that a scheduler can tell it from a finished run.
             traceback: Show the full traceback of an error.
         """
 
@@ -92,6 +95,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
         progress: bool = True
         profile: bool = False
         allow_changed_data: bool = False
+        unfinished_status: int = 0
         traceback: bool = False
 
     asked = cli.check_flags(argv, Arguments, default, given.config)
