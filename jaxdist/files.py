@@ -82,9 +82,14 @@ def write_figure(path: str | os.PathLike[str], figure: Any) -> None:
         OSError: as from `write_atomically`.
         ValueError: if matplotlib knows no such format.
     """
-    path, drawn = Path(path), io.BytesIO()
-    figure.savefig(drawn, dpi=max(120, figure.dpi), format=path.suffix.removeprefix(".") or "png")
-    write_atomically(path, drawn.getvalue())
+    write_atomically(path, rendered(figure, Path(path).suffix))
+
+
+def rendered(figure: Any, suffix: str) -> bytes:
+    """A matplotlib figure as the content of a file with this suffix; PNG without one."""
+    drawn = io.BytesIO()
+    figure.savefig(drawn, dpi=max(120, figure.dpi), format=suffix.removeprefix(".") or "png")
+    return drawn.getvalue()
 
 
 def naming(path: Path, error: OSError) -> OSError:

@@ -17,7 +17,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from jaxdist import formats
+from jaxdist import formats, storage
 from jaxdist.training import migration
 from jaxdist.training.faults import LostProcessError
 from jaxdist.training.resize import make_resize, with_workers
@@ -27,6 +27,9 @@ from jaxdist.training.state import TrainState, abstract
 
 KEPT = 2
 """Checkpoints that stay on disk: the last one, and the one before it in case that is damaged."""
+
+COMMITTED = "commit_success.txt"
+"""The marker that Orbax writes last into a checkpoint, as it did for jaxdist 0.1.0 and 0.2.0."""
 
 MAY_CHANGE = (
     *("steps", "epochs", "eval_every", "log_every", "checkpoint_every", "tensorboard"),
@@ -83,7 +86,7 @@ class Checkpoints:
     """
 
     def __init__(self, directory: str | Path, run: Run, *, clean: bool = False):
-        self._directory, self._run, self._clean = Path(directory).absolute(), run, clean
+        self._directory, self._run, self._clean = storage.absolute(directory), run, clean
         self._saves = Saves(self._directory, self.latest, self._make_manager)
         self._retention = _Retention()
 
@@ -281,10 +284,24 @@ def _warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
 
 
 def steps_in(directory: str | Path) -> list[int]:
-    """The steps of the complete checkpoints in a directory, which need not exist; ascending."""
+    """The steps of the complete checkpoints in a directory, which need not exist; ascending.
+
+    A checkpoint is complete once it holds the file `COMMITTED`.
+    """
+    folders = _folders(storage.located(directory))
+    return sorted(int(name) for name, complete in folders.items() if complete)
+
+
+def _folders(directory: storage.Location) -> dict[str, bool]:
+    """For each folder that is named after a step, whether its checkpoint is complete."""
+    if storage.is_remote(directory):
+        files = set(storage.files(directory))
+        names = {file.partition("/")[0] for file in files if "/" in file}
+        return {name: f"{name}/{COMMITTED}" in files for name in names if name.isdecimal()}
     with contextlib.suppress(FileNotFoundError):
-        return sorted(int(p.name) for p in Path(directory).iterdir() if p.name.isdigit())
-    return []
+        folders = [each for each in directory.iterdir() if each.name.isdecimal()]
+        return {folder.name: (folder / COMMITTED).exists() for folder in folders}
+    return {}
 
 
 def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
@@ -362,6 +379,12 @@ def _items(state: TrainState) -> dict[str, Any]:
     return (
         items if jax.tree.leaves(state.extra) else {n: x for n, x in items.items() if n != "extra"}
     )
+
+
+def programs(run: Run) -> dict[str, jax.stages.Lowered]:
+    """The program that a save and a restore execute, lowered without any data."""
+    state = abstract(run)
+    return {"digest": _bit_sums.lower(state, state.step.sharding)}
 
 
 def _digest(state: TrainState) -> list[int]:

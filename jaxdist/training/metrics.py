@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import formats
-from jaxdist.files import naming, replaceable, write_atomically
+from jaxdist import formats, storage
+from jaxdist.files import naming, replaceable
 
 Line = dict[str, Any]
 
@@ -22,8 +22,10 @@ def read(path: str | Path) -> list[Line]:
     Raises:
         ValueError: if a line before the last one is no JSON object, or a newer jaxdist wrote it.
     """
-    path = Path(path)
-    lines = path.read_text().split("\n") if path.exists() else []
+    try:
+        lines = storage.read(path).decode().split("\n")
+    except (FileNotFoundError, NotADirectoryError):
+        return []
     complete, parsed = lines[:-1], []  # what follows the last newline was never finished
     for number, text in enumerate(complete, 1):
         try:
@@ -35,9 +37,11 @@ def read(path: str | Path) -> list[Line]:
 
 
 def check_format(path: Path) -> None:
-    """Raises a ValueError if a newer jaxdist wrote the file; only its first line is read."""
+    """Raises a ValueError if a newer jaxdist wrote the file; only its first line is parsed."""
     with contextlib.suppress(OSError, json.JSONDecodeError, UnicodeDecodeError):
-        if path.is_file():
+        if storage.is_remote(path):
+            formats.opened("log", json.loads(storage.read(path).partition(b"\n")[0]), path)
+        elif path.is_file():
             with path.open() as file:
                 formats.opened("log", json.loads(file.readline()), path)
 
@@ -45,7 +49,7 @@ def check_format(path: Path) -> None:
 def write_lines(path: str | Path, lines: Sequence[Line]) -> None:
     """Replaces a file by these lines; the first one carries the file's format version."""
     lines = [formats.stamped("log", line) for line in lines[:1]] + [*lines[1:]]
-    write_atomically(path, "".join(f"{json.dumps(line)}\n" for line in lines))
+    storage.write(path, "".join(f"{json.dumps(line)}\n" for line in lines))
 
 
 class MetricsWriter:
@@ -154,4 +158,4 @@ def by_layer(values: Mapping[str, Any]) -> dict[str, np.ndarray]:
 
 def write_json(path: str | Path, value: Any) -> None:
     """Writes a JSON file, indented, of which no reader ever sees a part."""
-    write_atomically(path, json.dumps(plain(value), indent=2, allow_nan=False) + "\n")
+    storage.write(path, json.dumps(plain(value), indent=2, allow_nan=False) + "\n")

@@ -13,9 +13,8 @@ from typing import Any
 
 import jax
 
-from jaxdist import formats
+from jaxdist import formats, storage
 from jaxdist._version import __version__
-from jaxdist.checks import local_path
 from jaxdist.tasks import ACCURACY, Headline
 from jaxdist.training import data_record, metrics, migration, multihost
 from jaxdist.training.checkpoint import check_same, differences, moved, steps_in
@@ -48,7 +47,7 @@ def claimed(
         ValueError: at all processes, if it is no local path, cannot be written, another run lives
             in it, or `check_free` refuses it.
     """
-    path = local_path("workdir", workdir).absolute()
+    path = storage.absolute(storage.path("workdir", workdir))
     with contextlib.ExitStack() as stack:
         lock = None
 
@@ -80,7 +79,7 @@ def check_free(path: str | Path, run: Run, *, allow_changed_data: bool = False) 
             finished run would be overwritten, the run writes to another project of Weights &
             Biases, or a newer jaxdist wrote one of its files.
     """
-    path, changes = Path(path), []
+    path, changes = storage.located(path), []
     if (config := _trained_config(path)) is not None:
         run = run if run.resumed is None else run.resumed(run, config)
         check_same(config, run, f"workdir {str(path)!r}")
@@ -123,7 +122,7 @@ def recorded_data(workdir: str | Path) -> dict[str, Any] | None:
     Raises:
         ValueError: if the record is damaged.
     """
-    path = Path(workdir) / CONFIG
+    path = storage.located(workdir) / CONFIG
     content = read_config(path)
     if not isinstance(content, dict) or (recorded := content.get("dataset")) is None:
         return None
@@ -150,7 +149,7 @@ def continued(workdir: str | Path, run: Run) -> Run:
     Raises:
         ValueError: if a newer jaxdist wrote the folder's `config.json`.
     """
-    path = local_path("workdir", workdir)
+    path = storage.path("workdir", workdir)
     try:
         config = _trained_config(path)
     except formats.NewerFormatError:
@@ -176,7 +175,7 @@ def _trained_config(path: Path) -> dict[str, Any] | None:
     config = there.get("config") if isinstance(there, dict) else None
     if not isinstance(config, dict):
         raise ValueError(f"{path / CONFIG} is not what a run writes; nothing was changed")
-    return config if (path / SUMMARY).exists() or steps_in(path / CHECKPOINTS) else None
+    return config if storage.is_file(path / SUMMARY) or steps_in(path / CHECKPOINTS) else None
 
 
 def _check_tracked(path: Path, run: Run) -> None:
@@ -197,17 +196,18 @@ def begin(workdir: Path, run: Run, start: int) -> None:
     At step 0 it also removes the curves of a run that never saved.
     """
     if start == 0:
-        for events in (workdir / TENSORBOARD).glob("events.out.tfevents.*"):
-            events.unlink()
-        (workdir / WANDB).unlink(missing_ok=True)
+        for name in storage.files(workdir / TENSORBOARD):
+            if name.startswith("events.out.tfevents.") and "/" not in name:
+                storage.remove(workdir / TENSORBOARD / name)
+        storage.remove(workdir / WANDB)
     described = describe(run)
     if run.start is not None:  # when it goes on nothing is read again
         before = (read_json(workdir / CONFIG) or {}).get("start")
         described["start"] = run.start.about if start == 0 else before
     described["dataset"] = _describe_data(run)
     for name in (SUMMARY, DIVERGED, STATISTICS):
-        if (workdir / name).is_file():
-            (workdir / name).unlink()
+        if storage.is_file(workdir / name):
+            storage.remove(workdir / name)
     write_json(workdir / CONFIG, formats.stamped("config", described))
 
 
@@ -222,7 +222,7 @@ def divergence(workdir: str | Path) -> DivergedError | None:
 
     A run that was trained to its end regardless, as by jaxdist 0.2.0, is recognised by its summary.
     """
-    workdir = Path(workdir)
+    workdir = storage.located(workdir)
     if isinstance(noted := read_json(workdir / DIVERGED, "diverged"), dict):
         return DivergedError(workdir, noted["step"], noted["checkpoint"])
     summary = read_json(workdir / SUMMARY, "summary")
@@ -240,7 +240,7 @@ def began_as(workdir: Path, run: Run) -> bool:
 
 def finished(workdir: str | Path, run: Run) -> dict[str, Any] | None:
     """The summary of this very run if it is in the workdir already, else None."""
-    workdir = Path(workdir)
+    workdir = storage.located(workdir)
     summary = read_json(workdir / SUMMARY)
     formats.opened("summary", summary, workdir / SUMMARY)
     if not isinstance(summary, dict):
@@ -271,13 +271,13 @@ def describe(run: Run) -> dict[str, Any]:
 
 def headline(workdir: str | Path) -> Headline:
     """What the models of a workdir's run are compared by: accuracy if it is not recorded."""
-    there = (read_config(Path(workdir) / CONFIG) or {}).get("headline")
+    there = (read_config(storage.located(workdir) / CONFIG) or {}).get("headline")
     return ACCURACY if there is None else Headline(**there)
 
 
 def read_config(path: str | Path) -> Any:
     """The content of a run's `config.json` in the current format; None if there is no file."""
-    return current_config(read_json(path), Path(path))
+    return current_config(read_json(path), storage.located(path))
 
 
 def current_config(content: Any, path: Path) -> Any:
@@ -305,7 +305,7 @@ def read_json(path: str | Path, kind: str | None = None) -> Any:
         ValueError: if it is not JSON, or a newer jaxdist wrote it.
     """
     try:
-        content = json.loads(Path(path).read_text())
+        content = json.loads(storage.read(path))
     except FileNotFoundError:
         return None
     except ValueError as error:
