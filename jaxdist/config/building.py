@@ -20,7 +20,7 @@ from jaxdist.config.config import Augment, Config, completed
 from jaxdist.config.inherited import inherited
 from jaxdist.config.optimizers import LOG_LINEAR, by_step
 from jaxdist.config.pace import is_bounded, pace
-from jaxdist.config.parts import layered, make_attack, make_model, make_task, noisy
+from jaxdist.config.parts import Split, layered, make_attack, make_model, make_task, noisy
 from jaxdist.config.places import places
 from jaxdist.data import Dataset, Sampler, with_flipped_labels
 from jaxdist.models import Model
@@ -131,13 +131,14 @@ def _paced(
             f"augment={config.augment}: allowed is {Augment()}, as augment changes images; the "
             f"data set {config.data.factory} has none"
         )
+    split = Split(config, dataset)
     if (algorithm := config.algorithm()) is not None:
-        of_clients = federated(config, dataset, algorithm)
+        of_clients = federated(config, split, algorithm) | {"validation": split.validation}
         dataset = seen(config, noisy(config, dataset), of_clients["way"].parts)
         model = make_model(config, dataset)
         run = _run(config, described, workers, dataset, as_read, model, **of_clients)
         return clocked(config, run), None
-    shards = config.shards(dataset.train, config.workers, config.seed)
+    shards = split.divide(config.shards, config.workers)
     dataset = noisy(config, dataset)
     if config.attack.factory == "label_flip":
         bad = shards[len(shards) - config.attack.options()["workers"] :]
@@ -145,7 +146,7 @@ def _paced(
     dataset = config.teacher(dataset)
     of_base = shards  # the length of a run and its schedule must not change with its workers
     if config.base_workers not in (0, config.workers):
-        of_base = config.shards(dataset.train, config.base_workers, config.seed)
+        of_base = split.divide(config.shards, config.base_workers)
     per_epoch = Sampler(of_base, config.batch_size, config.seed).steps_per_epoch
     batch_size, learning_rate = config.rescaled
     steps = config.steps or max(1, round(config.epochs * per_epoch))
@@ -172,6 +173,7 @@ def _paced(
         tx=make(**options),
         rule=rule,
         shards=shards,
+        validation=split.validation,
         batch_size=batch_size,
         steps=steps,
         schedule=Stretched(functools.partial(config.schedule, learning_rate), steps),
@@ -193,7 +195,8 @@ def _run(
     """A run of a configuration, with what depends on how it learns in `others`."""
     task, until = make_task(config, model, dataset), None
     if config.until is not None:
-        until = targets.read(config.until, task.headline, argument="until")
+        held_out = config.validation > 0
+        until = targets.read(config.until, task.headline, argument="until", validation=held_out)
     fields: dict[str, Any] = {
         "batch_size": config.batch_size,
         "microbatches": config.microbatches,
@@ -204,6 +207,8 @@ def _run(
         "local": config.local,
         "batch_norm": config.batch_norm,
         "eval_every": config.eval_every,
+        "eval_models": config.eval_models,
+        "eval_examples": config.eval_examples,
         "log_every": config.log_every,
         "checkpoint_every": config.checkpoint_every,
         "checkpoint_seconds": config.checkpoint_seconds,

@@ -11,6 +11,7 @@ import optax
 from jaxdist.checks import LARGEST
 from jaxdist.config.config import Config
 from jaxdist.config.optimizers import by_step, sgd_momentum
+from jaxdist.config.parts import Split
 from jaxdist.data import Dataset, SlowSource
 from jaxdist.federated import (
     Algorithm,
@@ -37,12 +38,12 @@ UNUSED = (
 """What of a configuration must be the default in federated rounds."""
 
 
-def federated(config: Config, dataset: Dataset, algorithm: Algorithm) -> dict[str, Any]:
+def federated(config: Config, split: Split, algorithm: Algorithm) -> dict[str, Any]:
     """What of a `Run` is other than without an algorithm.
 
     Args:
         config: the configuration.
-        dataset: its data.
+        split: its training examples.
         algorithm: its algorithm.
 
     Raises:
@@ -60,7 +61,7 @@ def federated(config: Config, dataset: Dataset, algorithm: Algorithm) -> dict[st
                 f"the default, {shown(default)}"
             )
     of = config.federated
-    parts = config.partition(dataset.train, of.clients, config.seed)
+    parts = split.divide(config.partition, of.clients)
     cohort = Cohort(of.cohort, of.sampling, of.dropped)
     work = config.batch_size, of.local_epochs, of.local_steps
     if config.clock.pauses:

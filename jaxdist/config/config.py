@@ -8,9 +8,10 @@ from typing import Any, Literal
 
 import jax
 
+from jaxdist import storage
 from jaxdist._compat import configs as old_configs
 from jaxdist._compat.table import VALUES as OLD_VALUES
-from jaxdist.checks import check_above, check_integer, check_least
+from jaxdist.checks import check_above, check_fraction, check_integer, check_least
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_plain
 from jaxdist.config.mesh import Mesh
@@ -20,11 +21,15 @@ from jaxdist.data.ahead import check_grain
 from jaxdist.names import lookup
 from jaxdist.training.portable import point_name
 from jaxdist.training.record import current_config
-from jaxdist.training.run import check_microbatches
+from jaxdist.training.run import EVAL_MODELS, check_evaluation, check_microbatches
 
 _NO_JSON = (json.JSONDecodeError, UnicodeDecodeError, RecursionError)
 _OF_ALGORITHM = ("algorithm", "partition", "federated")
 _OF_START = ("start", "start_from", "start_prefix")
+_UNLESS_DEFAULT = (
+    *("until", "checkpoint_seconds", "precision"),
+    *("eval_models", "eval_examples", "validation"),
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,13 +74,21 @@ class Config:
         microbatches: Gradient accumulation: split each worker's batch into this many equal parts
             and average their gradients, to save memory.
         eval_every: Steps between evaluations. 0 evaluates only at the end.
+        eval_models: Models to score: mean (required), center (if the rule has one) and workers.
+            Mean and center are scored once, with the examples divided between the workers. With
+            workers, each worker also scores its own model on all examples.
+        eval_examples: Score a fixed random subset of this many test (and validation) examples, the
+            same for every seed and device layout. This also limits the re-estimation of BatchNorm
+            to as many training examples, but at least 4096.
+        validation: Fraction of the training examples to hold out, the same for every seed, and
+            report as validation_accuracy and so on. 0 disables this.
         log_every: Steps between logged metrics.
         checkpoint_every: Steps between checkpoints. 0 saves only at the end.
         checkpoint_seconds: Also save when this many seconds have passed since the last checkpoint,
             and more often early in the run. 0 disables this. The default is 300, or 0 if
             checkpoint_every is 0.
         until: Stop at the first evaluation that reaches a target, such as 'test_loss<=0.1', or
-            '0.9' for the task's primary metric.
+            '0.9' for the task's primary metric, on the validation split if there is one.
         tensorboard: Also write TensorBoard events.
         wandb: Also log metrics to this Weights & Biases project.
         start_from: Which model of the run in `start` to use: mean, center, or a worker's index.
@@ -140,6 +153,9 @@ class Config:
     precision: Literal["float32", "bf16"] = "float32"
     microbatches: int = 1
     eval_every: int = 100
+    eval_models: tuple[str, ...] = EVAL_MODELS
+    eval_examples: int | None = None
+    validation: float = 0.0
     log_every: int = 10
     checkpoint_every: int = 500
     checkpoint_seconds: float | None = None
@@ -163,12 +179,16 @@ class Config:
 
     def __post_init__(self):
         object.__setattr__(self, "overlap", old_configs.value("overlap", self.overlap))
-        least = {"batch_size": 1, "microbatches": 1, "steps": 1}
+        least = {"batch_size": 1, "microbatches": 1, "steps": 1, "eval_examples": 1}
         for field in dataclasses.fields(self):
             value = getattr(self, field.name)
             if field.type is int or (field.type == int | None and value is not None):
                 check_integer(field.name, value, least.get(field.name, 0))
         check_microbatches(self.batch_size, self.microbatches)
+        check_evaluation(self.eval_models, self.eval_examples)
+        scored = tuple(name for name in EVAL_MODELS if name in self.eval_models)
+        object.__setattr__(self, "eval_models", scored)
+        check_fraction("validation", self.validation, "[0, 1)")
         check_grain("read_processes", self.read_processes)
         if self.checkpoint_seconds is not None:
             check_least("checkpoint_seconds", self.checkpoint_seconds)
@@ -202,11 +222,9 @@ class Config:
         """The whole configuration as plain JSON types; `from_plain` reads it back."""
         plain = dataclasses.asdict(self)
         plain |= {slot: getattr(self, slot).plain() for slot in SLOTS}
-        for name in ("until", "checkpoint_seconds"):
-            if plain[name] is None:
+        for name in _UNLESS_DEFAULT:
+            if plain[name] == getattr(Config, name):
                 del plain[name]
-        if self.precision == "float32":
-            del plain["precision"]
         if self.start is None:  # as in the runs that were made before there was one
             plain = {name: value for name, value in plain.items() if name not in _OF_START}
         if self.teacher.factory == "none":
@@ -251,13 +269,13 @@ def completed(plain: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def read_run(file: str | Path) -> Config:
-    """The configuration of a run, of its `config.json`.
+    """The configuration of a run, of its `config.json` on a disk or in a bucket.
 
     Raises:
         ValueError: if the file is none, or as `from_plain`.
     """
-    file = Path(file)
+    file = storage.path("config", file)
     try:
-        return from_plain(current_config(json.loads(file.read_text()), file)["config"])
+        return from_plain(current_config(json.loads(storage.read(file)), file)["config"])
     except (*_NO_JSON, KeyError, TypeError, AttributeError):
         raise ValueError(f"{str(file)!r} is not the config.json of a run") from None

@@ -2,19 +2,43 @@
 
 import functools
 import inspect
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
+import numpy as np
 import optax
 
 from jaxdist.adversarial.objectives import OWN_LOSS, standard
 from jaxdist.config.components import component
 from jaxdist.config.config import Augment, Config
-from jaxdist.data import Dataset, with_label_noise
+from jaxdist.data import Dataset, Source, with_label_noise
 from jaxdist.data.pixels import pixel_range
+from jaxdist.data.subsets import hold_out
 from jaxdist.models import PRECISIONS, Model
 from jaxdist.tasks import Task
 from jaxdist.workers import Workers
+
+
+class Split:
+    """A run's training examples as they were read, without and with its validation split.
+
+    `dataset.train` stays whole, because files of soft labels and the fingerprint index it. The
+    held-out examples are in no shard instead.
+
+    Attributes:
+        validation: the held-out examples; None without any.
+    """
+
+    def __init__(self, config: Config, dataset: Dataset):
+        self._whole, self._seed = dataset.train, config.seed
+        parts = hold_out(dataset.train, config.validation) if config.validation else (None, None)
+        self._kept, self.validation = parts
+
+    def divide(self, how: Callable[[Source, int, int], Any], number: int) -> list[np.ndarray]:
+        """The shards or clients that `how` makes of the rest, as indices of `dataset.train`."""
+        if self._kept is None:
+            return how(self._whole, number, self._seed)
+        return [self._kept.indices[part] for part in how(self._kept, number, self._seed)]
 
 
 def noisy(config: Config, dataset: Dataset) -> Dataset:

@@ -2,19 +2,36 @@
 
 import functools
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 import jax
 import numpy as np
 
 from jaxdist.data.interfaces import RandomSource, SlowSource, Source, draws_of, read
-from jaxdist.data.sampler import Sampler, UniformSampler
 
 Rows = tuple[range, range]
 """A block of a batch `[W, B]`: of which workers, and which of their examples."""
 
 Block = list[np.ndarray]
 """A block's arrays `[workers, examples, ...]`, leaf by leaf."""
+
+
+class Order(Protocol):
+    """Which examples each worker gets at each step, as a `Sampler` says.
+
+    For a `RandomSource` it also needs the method `draws` of a `Sampler`.
+    """
+
+    @property
+    def workers(self) -> int:
+        """Number of workers, W."""
+
+    @property
+    def batch_size(self) -> int:
+        """Examples per worker and step, B."""
+
+    def indices(self, worker: int, step: int) -> np.ndarray:
+        """The examples of a worker's batch at a step, `[B]`."""
 
 
 class Reader:
@@ -30,7 +47,7 @@ class Reader:
     def __init__(
         self,
         source: Source | RandomSource,
-        sampler: Sampler | UniformSampler,
+        sampler: Order,
         parts: list[Rows],
         *,
         in_order: bool = False,
@@ -60,7 +77,8 @@ class Reader:
     def _draws(self, steps: np.ndarray) -> np.ndarray:
         if not (number := draws_of(self.source)):
             return np.zeros(0)
-        of = lambda w, cut: self.sampler.draws(w, int(steps[w]), number)[cut]
+        sampler: Any = self.sampler
+        of = lambda w, cut: sampler.draws(w, int(steps[w]), number)[cut]
         return np.concatenate([of(w, cut) for w, cut in self._cuts()])
 
     def _cuts(self) -> list[tuple[int, slice]]:
@@ -98,7 +116,7 @@ class Loader:
     def __init__(
         self,
         source: Source | RandomSource,
-        sampler: Sampler | UniformSampler,
+        sampler: Order,
         sharding: jax.sharding.Sharding,
         *,
         in_order: bool = False,

@@ -1,6 +1,6 @@
 """CIFAR-10 with any rule, in the GRAWA authors' setting: 4 workers, ResNet-20.
 
-Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare cifar10
 Command:   jaxdist train --config cifar10 --rule mgrawa --workdir runs/cifar10_mgrawa
 Skewed:    jaxdist train --config cifar10 --rule dpsgd --workdir runs/cifar10_skewed
            --with "shards=dirichlet(alpha=0.1, minimum=128)"

@@ -1,6 +1,6 @@
 """CIFAR-100 with any rule: 4 workers, WideResNet-28-10.
 
-Data:      prepare cifar100 once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare cifar100
 Command:   jaxdist train --config cifar100 --rule lgrawa --workdir runs/cifar100
 Hardware:  1, 2 or 4 accelerators
 Time:      not measured

@@ -1,6 +1,6 @@
 """CIFAR-10 with any rule, in the AL-DSGD authors' setting: 8 workers on a graph, ResNet-50.
 
-Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare cifar10
 Command:   jaxdist train --config cifar10_decentralized --rule al_dsgd
            --workdir runs/cifar10_al_dsgd
 Skewed:    jaxdist train --config cifar10_decentralized --rule dpsgd

@@ -1,6 +1,6 @@
 """SAM on CIFAR-10 with crops, flips and cutout: 1 worker, WideResNet-16-8.
 
-Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare cifar10
 Command:   jaxdist train --config flat_cifar10_augmented_sam --workdir
            runs/flat_cifar10_augmented_sam
 Hardware:  1 accelerator

@@ -1,6 +1,6 @@
 """SAM on CIFAR-10: 1 worker, ResNet-18.
 
-Data:      prepare cifar10 once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare cifar10
 Command:   jaxdist train --config flat_cifar10_sam --workdir runs/flat_cifar10_sam
 Hardware:  1 accelerator
 Time:      not measured

@@ -1,6 +1,6 @@
 """LPF-SGD on MNIST: 1 worker, LeNet-5.
 
-Data:      prepare mnist once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare mnist
 Command:   jaxdist train --config flat_mnist_lpf --workdir runs/flat_mnist_lpf
 Hardware:  1 accelerator
 Time:      not measured

@@ -1,6 +1,6 @@
 """SAM on MNIST: 1 worker, LeNet-5.
 
-Data:      prepare mnist once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare mnist
 Command:   jaxdist train --config flat_mnist_sam --workdir runs/flat_mnist_sam
 Hardware:  1 accelerator
 Time:      not measured

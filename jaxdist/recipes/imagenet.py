@@ -1,7 +1,7 @@
 """ImageNet at 224 x 224 with any rule: 8 workers, ResNet-50.
 
-Data:      download ILSVRC2012 to DIR/downloads/manual, then prepare imagenet2012 once with
-           data_dir='DIR', as described under "Other formats" in docs/own_data.md
+Data:      download ILSVRC2012 to DIR/downloads/manual, then
+           jaxdist prepare imagenet2012 --data_dir DIR
 Command:   jaxdist train --config imagenet --rule mgrawa --workdir runs/imagenet
            --data.data_dir DIR (--with "model=resnet18(stem='imagenet')" for the smaller one;
            --with "data=image_folder(path='DIR', size=224)" for a folder of JPEGs;

@@ -1,6 +1,6 @@
 """MNIST with any rule: 8 workers, a two-convolution CNN.
 
-Data:      prepare mnist once, as described under "Other formats" in docs/own_data.md
+Data:      jaxdist prepare mnist
 Command:   jaxdist train --config mnist --rule easgd --workdir runs/mnist_easgd
 Skewed:    jaxdist train --config mnist --rule dpsgd --workdir runs/mnist_skewed
            --with "shards=dirichlet(alpha=0.1, minimum=32)"

@@ -37,6 +37,11 @@ class Headline(NamedTuple):
         return f"test_{self.name}"
 
     @property
+    def validation(self) -> str:
+        """Its name there on the validation split, if the run has one."""
+        return f"validation_{self.name}"
+
+    @property
     def workers(self) -> str:
         """Its name there, of each worker's own model."""
         return f"worker_{self.plural}"

@@ -1,31 +1,41 @@
-"""Evaluation on the test set: of the mean of the workers, of each worker, and of the centre."""
+"""Evaluation: of the mean of the workers, of each worker, and of the centre."""
 
 import functools
-from collections.abc import Callable, Iterator
+import itertools
+import math
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax import lax
 from jax.sharding import NamedSharding, PartitionSpec
 
-from jaxdist import collectives, models, rules, stacked
-from jaxdist.data import Loader
+from jaxdist import models, rules, stacked
+from jaxdist.data import Loader, Source, subsets
+from jaxdist.training import data_record
+from jaxdist.training.eval_batches import Batches, largest_array
+from jaxdist.training.progress import Evaluating
 from jaxdist.training.run import Run
-from jaxdist.training.state import TrainState, abstract, initial_model
+from jaxdist.training.state import TrainState, abstract
 from jaxdist.trees import wide
 from jaxdist.workers import unroll
 
 CHUNK = 256
-"""Test examples that a worker evaluates at a time, or a training microbatch if that is more."""
+"""Small examples that a worker scores at a time, or a training microbatch if that is more."""
+
+SMALL = 2**21
+"""A batch exceeds the training microbatch only while its largest array stays within these bytes."""
 
 OUTPUTS = 2**26
 """Numbers of a task's outputs that a device holds at a time, at most, if an example has no more."""
 
 REESTIMATE_STEPS = 100
 """Training batches of each worker, at most one epoch, that BatchNorm is re-estimated from."""
+
+REESTIMATE_EXAMPLES = 4096
+"""`Run.eval_examples` also limits the re-estimation, but never to fewer examples than this."""
 
 
 def candidates(params: Any, opt_state: Any) -> dict[str, Any]:
@@ -65,182 +75,280 @@ def make_reestimate(run: Run) -> Callable[..., dict[str, Any]]:
         those of the first training batches of all workers, the same for each. Its optional third
         argument is called after each batch.
     """
-    workers, num, task = run.workers, run.workers.num, run.task
-
-    def refresh(shared, statistics, batch):
-        """Takes one more training batch into the candidates' BatchNorm statistics."""
-        whole, count = shared
-        return (), {
-            name: models.reestimate(task, params, statistics[name], batch, count)
-            for name, params in whole.items()
-        }
-
-    refresh = workers.spmd(refresh)
-    pool = jax.jit(lambda s: stacked.replicate(_pool(s), num), out_shardings=workers.sharding)
+    refresh, pool = _reestimation(run)
 
     def reestimate(whole, statistics, between=_nothing):
-        load = Loader(run.dataset.train, run.sampler, run.batch_sharding)
-        for i in range(min(REESTIMATE_STEPS, run.sampler.steps_per_epoch)):
-            _, statistics = refresh((whole, i), statistics, load(i))
-            jax.block_until_ready(statistics)
+        load, statistics = (
+            Loader(run.dataset.train, run.sampler, run.batch_sharding),
+            {**statistics},
+        )
+        for i in range(_reestimation_steps(run)):
+            batch = load(i)
+            for name, params in whole.items():
+                jax.block_until_ready(statistics)  # see "CPU devices" in docs/clusters.md
+                _, statistics[name] = refresh((params, np.int32(i)), statistics[name], batch)
             between()
-        return pool(statistics)
+        return {name: jax.block_until_ready(pool(each)) for name, each in statistics.items()}
 
     return reestimate
 
 
-def programs(run: Run) -> tuple[Callable, Callable]:
-    """Compiles the two programs of an evaluation.
-
-    Returns:
-        `prepare(params, model_state, opt_state)`, which gives ((the candidates, the consensus
-        distance), (their statistics, sums that are zero)), and `score((candidates, chunk), (params,
-        model_state), statistics, sums)`, which adds a chunk of the test set to the sums; both of
-        all workers.
-    """
-    workers, num, task = run.workers, run.workers.num, run.task
-    sums, most = _shapes(run)
-    zeros = jax.tree.map(lambda x: jnp.zeros((num, *x.shape), x.dtype), sums)
-
-    def prepare(params, model_state, opt_state):
-        whole = candidates(params, opt_state)
-        chex.assert_trees_all_equal_shapes(whole["mean"], *whole.values())
-        average = stacked.replicate(stacked.mean(model_state), num) if model_state else {}
-        statistics = average
-        if run.batch_norm == "local":
-            finite = lambda own, other: jnp.where(jnp.isfinite(own), own, other)
-            statistics = jax.tree.map(finite, model_state, average)
-        shared = whole, stacked.consensus_distance(params)
-        totals = dict.fromkeys(["own", *whole], zeros)
-        return shared, (dict.fromkeys(whole, statistics), totals)
-
-    def forward(params, model_state, batch, real):
-        of = lambda part: _summed(task.measure(params, model_state, part[0]), part[1])
-        if len(real) <= most:
-            return of((batch, real))
-        rows = next(n for n in range(most, 0, -1) if len(real) % n == 0)
-        parts = jax.tree.map(lambda a: a.reshape(-1, rows, *a.shape[1:]), (batch, real))
-        return jax.tree.map(lambda each: each.sum(0, dtype=each.dtype), lax.map(of, parts))
-
-    if run.local == "unroll":
-        forward = unroll(forward)
-
-    def score(shared, own, statistics, totals):
-        whole, chunk = shared
-        me = collectives.index(workers.axis)
-        part = jax.tree.map(lambda a: a.reshape(num, -1, *a.shape[1:])[me], chunk)
-        batch, real = chunk
-        scores = {"own": forward(own[0], own[1], batch, real)}
-        for name, params in whole.items():
-            scores[name] = forward(params, statistics[name], part[0], part[1])
-        return (), jax.tree.map(jnp.add, totals, scores)
-
-    places: Any = workers.replicated, workers.sharding
-    if workers.mesh.size > workers.mesh.shape["worker"]:
-        state = abstract(run)
-        shapes = jax.eval_shape(prepare, state.params, state.model_state, state.opt_state)
-        places = jax.tree.map(lambda x: x.sharding, placed(run, shapes))
-    return jax.jit(prepare, out_shardings=places), workers.spmd(score, donate_argnums=3)
-
-
-def placed(run: Run, shapes: tuple[Any, Any]) -> tuple[Any, Any]:
-    """The shapes of what `prepare` gives, where they lie.
-
-    What all workers share is with each of them, split over its devices as its own parameters are.
-    """
+def _reestimation(run: Run) -> tuple[Any, Any]:
+    """The programs that add a training batch to each worker's statistics, and that pool them."""
     workers = run.workers
 
-    def one(x, sharding):
-        return jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=sharding)
+    def refresh(shared, statistics, batch):
+        params, count = shared
+        return (), models.reestimate(run.task, params, statistics, batch, count)
 
-    def whole(x):
-        like = workers.shardings(jax.ShapeDtypeStruct((workers.num, *x.shape), x.dtype))
-        return one(x, NamedSharding(like.mesh, PartitionSpec(*like.spec[1:])))
+    pool = lambda statistics: stacked.replicate(_pool(statistics), workers.num)
+    return workers.spmd(refresh), jax.jit(pool, out_shardings=workers.sharding)
 
-    own = jax.tree.map(lambda x: one(x, workers.sharding), shapes[1])
-    return jax.tree.map(whole, shapes[0]), own
+
+def _reestimation_steps(run: Run) -> int:
+    steps = min(REESTIMATE_STEPS, run.sampler.steps_per_epoch)
+    if run.eval_examples is None:
+        return steps
+    examples = max(run.eval_examples, REESTIMATE_EXAMPLES)
+    return min(steps, math.ceil(examples / (run.workers.num * run.batch_size)))
+
+
+def programs(run: Run) -> dict[str, jax.stages.Lowered]:
+    """The programs that score a run's models, lowered from shapes.
+
+    "evaluation: prepare" computes the mean and the centre, which stay in memory while the others
+    run. "evaluation" scores one of them on a batch, and "evaluation: workers" each worker's own
+    model. "evaluation: BatchNorm" and "evaluation: pool" re-estimate statistics. Programs that the
+    run does not execute are left out.
+    """
+    of, state = _Evaluation(run), abstract(run)
+    own, example = (state.params, state.model_state), data_record.example(run.dataset.test)
+    placed = lambda x, place: jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=place)
+    prepare = of.prepare.trace(*own, state.opt_state)
+    params = jax.tree.map(placed, prepare.out_info[0]["mean"], of.places)
+    statistics = jax.tree.map(lambda x: placed(x, run.workers.sharding), prepare.out_info[2])
+    lowered = {
+        "evaluation: prepare": prepare.lower(),
+        "evaluation": of.score.lower(params, statistics, of.divided.shapes(example)),
+    }
+    if of.scores_workers:
+        lowered["evaluation: workers"] = of.score_workers.lower(own, of.shared.shapes(example))
+    if of.reestimates:
+        refresh, pool = _reestimation(run)
+        training = Batches(run.workers.num, run.batch_size, 1, run.batch_sharding)
+        batch, _ = training.shapes(data_record.example(run.dataset.train))
+        lowered["evaluation: BatchNorm"] = refresh.lower((params, np.int32(0)), statistics, batch)
+        lowered["evaluation: pool"] = pool.lower(statistics)
+    return lowered
 
 
 def make_evaluate(run: Run) -> Callable[..., dict[str, Any]]:
-    """Compiles the evaluation of a run's state.
+    """Compiles the evaluation of a run's state, for the models in `run.eval_models`.
 
-    Each worker evaluates its own parameters, with its own BatchNorm statistics, on the whole test
-    set, and on its part of it the candidates: the uniform mean of the workers that are finite, and
-    the centre if the rule keeps one, with the statistics that `run.batch_norm` asks for.
+    The candidates are scored once, on examples that are divided between the workers, with the
+    statistics that `run.batch_norm` asks for. They are the uniform mean of the workers that are
+    finite, and the centre if the rule keeps one. Each worker's own model is scored on all test
+    examples, with its own BatchNorm statistics. Only the mean is scored on `run.validation`.
 
     Args:
         run: the run.
 
     Returns:
-        A function of the state that gives "test_<name>" of the mean for each number that the task
-        reports, "consensus_distance", and of its headline what each worker has (a list of W, as
-        "worker_accuracies") and, with a centre, what that has ("center_accuracy"). Its keyword
-        argument `between()` is called between batches, and may raise to end the evaluation;
-        `reestimated(statistics)` receives the candidates' re-estimated statistics, by name.
+        A function of the state that gives "test_<name>" (and "validation_<name>") of the mean for
+        each number that the task reports, "consensus_distance", and of its headline what each
+        worker has (a list of W, as "worker_accuracies") and, with a centre, what that has
+        ("center_accuracy"). Its keyword argument `between()` is called between batches, and may
+        raise to end the evaluation; `reestimated(statistics)` receives the candidates' re-estimated
+        statistics, by name; `show(Evaluating(done, total))` is told of the batches so far.
     """
-    workers, num, task = run.workers, run.workers.num, run.task
-    prepare, score = programs(run)
-    reestimate = make_reestimate(run)
-    gather = jax.jit(lambda totals: totals, out_shardings=workers.replicated)
-    cleared = jax.jit(lambda t: jax.tree.map(jnp.zeros_like, t), out_shardings=workers.sharding)
-    first = jax.jit(lambda tree: stacked.worker(tree, 0), out_shardings=workers.replicated)
-
-    def evaluate(state: TrainState, *, between=_nothing, reestimated=None):
-        own = (state.params, state.model_state)
-        (whole, distance), (statistics, totals) = prepare(*own, state.opt_state)
-        if run.batch_norm == "reestimate" and state.model_state:
-            statistics = reestimate(whole, statistics, between)
-            if reestimated is not None:
-                reestimated(first(statistics))
-        sums = jax.tree.map(lambda a: np.zeros(a.shape), totals)
-        for number, chunk in enumerate(_chunks(run)):
-            if number:
-                between()
-                totals = cleared(totals)
-            _, totals = score((whole, chunk), own, statistics, totals)
-            jax.block_until_ready(totals)  # see "CPU devices" in docs/clusters.md
-            add = lambda so_far, more: so_far + np.asarray(more, np.float64)  # int32 would wrap
-            sums = jax.tree.map(add, sums, gather(totals))
-        count = len(run.dataset.test)
-        means = jax.tree.map(lambda a: a / count, sums)
-        headline = task.headline
-        of = lambda means: task.report(means, count)[headline.name]
-        added = lambda a: functools.reduce(np.add, a)
-        whole_means = {name: jax.tree.map(added, means[name]) for name in whole}
-        reported = task.report(whole_means["mean"], count)
-        result: dict[str, Any] = {f"test_{name}": float(x) for name, x in reported.items()}
-        each = [jax.tree.map(lambda a, i=i: a[i], means["own"]) for i in range(num)]
-        result[headline.workers] = [float(of(own)) for own in each]
-        result["consensus_distance"] = float(np.asarray(distance))
-        if "center" in whole:
-            result[headline.center] = float(of(whole_means["center"]))
-        return result
-
-    return evaluate
+    return _Evaluation(run)
 
 
 def evaluated(run: Run) -> list[str]:
     """The names of the single numbers that an evaluation gives, without computing any."""
-    means = jax.tree.map(lambda x: np.ones(x.shape), _shapes(run)[0])
-    task = run.task
-    names = [f"test_{name}" for name in task.report(means, 1)] + ["consensus_distance"]
-    opt_state = jax.eval_shape(lambda: run.tx.init(initial_model(run)[0]))
-    return names + [task.headline.center] * (rules.center(opt_state) is not None)
+    reported = run.task.report(jax.tree.map(lambda x: np.ones(x.shape), _traced(run)[0]), 1)
+    splits = ["test"] if run.validation is None else ["test", "validation"]
+    names = [f"{split}_{name}" for split in splits for name in reported] + ["consensus_distance"]
+    return names + [run.task.headline.center] * ("center" in _candidate_names(run))
 
 
-def _shapes(run: Run) -> tuple[dict[str, jax.ShapeDtypeStruct], int]:
-    """The shapes of what is summed over the test set; how many examples are taken at a time."""
-    batch, task = run.dataset.test[np.zeros(1, np.int64)], run.task
+class _Evaluation:
+    """The programs and batches of a run's evaluations; calling it evaluates a state.
 
-    def of_one():
-        model = initial_model(run)
+    Attributes:
+        divided: the batches of a candidate, of which each worker has its own.
+        shared: the batches of the workers' own models, the same for all.
+        places: the shardings of a candidate: each worker holds it as it holds its own parameters.
+    """
+
+    def __init__(self, run: Run):
+        workers, state = run.workers, abstract(run)
+        self.run, self.names = run, _candidate_names(run)
+        self.test = subsets.sample(run.dataset.test, run.eval_examples)
+        self.validation = run.validation
+        if self.validation is not None:
+            self.validation = subsets.sample(self.validation, run.eval_examples)
+        self.reestimates = run.batch_norm == "reestimate" and bool(state.model_state)
+        is_the_mean = workers.num == 1 and not self.reestimates
+        self.scores_workers = "workers" in run.eval_models and not is_the_mean
+
+        most, size = _largest_batch(run), max(len(self.test), len(self.validation or ()))
+        self.divided = Batches.of(workers.mesh, workers.num, size, most, self._block())
+        self.shared = Batches.of(workers.mesh, 1, len(self.test), most)
+
+        whole = lambda x: NamedSharding(workers.mesh, PartitionSpec(*x.sharding.spec[1:]))
+        self.places = jax.tree.map(whole, state.params)
+        everywhere = workers.replicated
+        results = dict.fromkeys(self.names, self.places), everywhere, workers.sharding
+        self.prepare = jax.jit(self._prepare, out_shardings=results)
+        self.score = jax.jit(self._score, out_shardings=everywhere)
+        self.score_workers = jax.jit(self._score_workers, out_shardings=everywhere)
+        self._first = jax.jit(lambda tree: stacked.worker(tree, 0), out_shardings=everywhere)
+        self._reestimate = make_reestimate(run)
+
+    def __call__(
+        self,
+        state: TrainState,
+        *,
+        between: Callable[[], None] = _nothing,
+        reestimated: Callable[[dict[str, Any]], None] | None = None,
+        show: Callable[[Evaluating], None] = _nothing,
+    ) -> dict[str, Any]:
+        task, headline, total = self.run.task, self.run.task.headline, self._count()
+        numbers = itertools.count(1)
+
+        def advance() -> None:
+            show(Evaluating(done := next(numbers), total))
+            if done < total:
+                between()
+
+        show(Evaluating(0, total))
+        own = state.params, state.model_state
+        whole, distance, shared = jax.block_until_ready(self.prepare(*own, state.opt_state))
+        statistics = dict.fromkeys(whole, shared)
+        if self.reestimates:
+            statistics = self._reestimate(whole, statistics, advance)
+            if reestimated is not None:
+                reestimated(jax.block_until_ready(self._first(statistics)))
+
+        def report(name: str, source: Source) -> dict[str, float]:
+            score = functools.partial(self.score, whole[name], statistics[name])
+            sums = _total(score, self.divided.read(source), advance)
+            means = jax.tree.map(lambda each: each.sum(0) / len(source), sums)
+            return {key: float(x) for key, x in task.report(means, len(source)).items()}
+
+        result: dict[str, Any] = {f"test_{k}": x for k, x in report("mean", self.test).items()}
+        if self.scores_workers:
+            result[headline.workers] = self._of_workers(own, advance)
+        elif "workers" in self.run.eval_models:
+            result[headline.workers] = [result[headline.test]]
+        result["consensus_distance"] = float(np.asarray(distance))
+        if "center" in whole:
+            result[headline.center] = report("center", self.test)[headline.name]
+        if self.validation is not None:
+            result |= {f"validation_{k}": x for k, x in report("mean", self.validation).items()}
+        return result
+
+    def _of_workers(self, own: Any, advance: Callable[[], None]) -> list[float]:
+        """The primary metric of each worker's own model."""
+        task, count = self.run.task, len(self.test)
+        score = functools.partial(self.score_workers, own)
+        sums = _total(score, self.shared.read(self.test), advance)
+        means = lambda i: jax.tree.map(lambda each: each[i] / count, sums)
+        reports = (task.report(means(i), count) for i in range(self.run.workers.num))
+        return [float(reported[task.headline.name]) for reported in reports]
+
+    def _count(self) -> int:
+        """The batches of one evaluation."""
+        return (
+            len(self.names) * self.divided.count(self.test)
+            + (0 if self.validation is None else self.divided.count(self.validation))
+            + (self.shared.count(self.test) if self.scores_workers else 0)
+            + (_reestimation_steps(self.run) if self.reestimates else 0)
+        )
+
+    def _block(self) -> int:
+        """Consecutive examples that go to one worker. Results depend on it with local BatchNorm."""
+        run = self.run
+        if run.batch_norm != "local":
+            return 1
+        chunk = min(len(self.test), max(CHUNK, run.batch_size // run.microbatches))
+        return math.ceil(chunk / run.workers.num)
+
+    def _prepare(self, params: Any, model_state: Any, opt_state: Any) -> tuple[Any, Any, Any]:
+        """The candidates, the consensus distance, and the candidates' statistics `[W, ...]`."""
+        whole = {k: x for k, x in candidates(params, opt_state).items() if k in self.names}
+        chex.assert_trees_all_equal_shapes(whole["mean"], *whole.values())
+        num = self.run.workers.num
+        statistics = stacked.replicate(stacked.mean(model_state), num) if model_state else {}
+        if self.run.batch_norm == "local":
+            finite = lambda own, other: jnp.where(jnp.isfinite(own), own, other)
+            statistics = jax.tree.map(finite, model_state, statistics)
+        return whole, stacked.consensus_distance(params), statistics
+
+    def _score(self, params: Any, statistics: Any, batch: Any) -> Any:
+        """The sums `[W, ...]` of one candidate on each worker's own batch."""
+        one = lambda params, statistics, batch: ((), self._sums(params, statistics, batch))
+        return self.run.workers.spmd(one)(params, statistics, batch)[1]
+
+    def _score_workers(self, own: Any, batch: Any) -> Any:
+        """The sums `[W, ...]` of each worker's own model on the same batch."""
+        one = lambda batch, own: ((), self._sums(own[0], own[1], batch))
+        return self.run.workers.spmd(one)(jax.tree.map(lambda a: a[0], batch), own)[1]
+
+    def _sums(self, params: Any, model_state: Any, batch: Any) -> Any:
+        def forward(params, model_state, examples, real):
+            return _summed(self.run.task.measure(params, model_state, examples), real)
+
+        each = unroll(forward) if self.run.local == "unroll" else forward
+        return each(params, model_state, *batch)
+
+
+def _total(score: Callable[[Any], Any], batches: Iterable[Any], advance: Callable[[], None]) -> Any:
+    """The sum of `score(batch)`, in float64 as int32 would wrap. Reading overlaps with scoring."""
+    total = running = None
+    for batch in itertools.chain(batches, [None]):
+        if running is not None:
+            sums = jax.tree.map(lambda x: np.asarray(x, np.float64), running)
+            total = sums if total is None else jax.tree.map(np.add, total, sums)
+            advance()
+        running = None if batch is None else score(batch)
+    return total
+
+
+def _candidate_names(run: Run) -> list[str]:
+    has_center = rules.center(abstract(run).opt_state) is not None
+    return ["mean", "center"] if has_center and "center" in run.eval_models else ["mean"]
+
+
+def _first_worker(shapes: Any) -> Any:
+    return jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype), shapes)
+
+
+def _largest_batch(run: Run) -> int:
+    """The examples that a worker scores at a time: its training microbatch, more if they are small.
+
+    The forward pass then needs less memory than the training step, or a few times `SMALL`.
+    """
+    _, outputs, largest = _traced(run)
+    parts = run.workers.mesh.shape.get("fsdp", 1)
+    most = max(run.batch_size // run.microbatches, min(CHUNK, SMALL // max(largest, 1)))
+    most = min(most, max(OUTPUTS // max(outputs, 1), 1) * parts)
+    return most - most % parts or most
+
+
+def _traced(run: Run) -> tuple[dict[str, jax.ShapeDtypeStruct], int, int]:
+    """Of one example: the shapes of its sums, its outputs' size, and its largest array's bytes."""
+    task, state = run.task, abstract(run)
+
+    def of_one(model, batch):
         outputs = () if task.predict is None else task.predict(*model, batch)
         return _summed(task.measure(*model, batch), np.ones(1, bool)), outputs
 
-    sums, outputs = jax.eval_shape(of_one)
-    numbers = sum(x.size for x in jax.tree.leaves(outputs))
-    each = max(OUTPUTS // max(numbers, 1), 1)
-    return sums, each * run.workers.mesh.shape.get("fsdp", 1)
+    model = _first_worker((state.params, state.model_state))
+    trace = jax.make_jaxpr(of_one, return_shape=True)
+    program, (sums, outputs) = trace(model, data_record.example(run.dataset.test))
+    return sums, sum(x.size for x in jax.tree.leaves(outputs)), largest_array(program.jaxpr)
 
 
 def _summed(measured: dict[str, jax.Array], real: jax.Array | np.ndarray) -> dict[str, jax.Array]:
@@ -257,29 +365,6 @@ def _summed(measured: dict[str, jax.Array], real: jax.Array | np.ndarray) -> dic
         return jnp.where(real.reshape(-1, *[1] * (x.ndim - 1)), x, 0).sum(0, dtype=x.dtype)
 
     return jax.tree.map(one, measured)
-
-
-def chunk_shapes(run: Run) -> tuple[Any, jax.ShapeDtypeStruct]:
-    """What a chunk (batch, real) of the test set looks like, on all devices."""
-    size, place = _chunk_size(run), run.workers.replicated
-    one = jax.tree.map(np.asarray, run.dataset.test[np.zeros(1, np.int64)])
-    of = lambda x: jax.ShapeDtypeStruct((size, *x.shape[1:]), x.dtype, sharding=place)
-    return jax.tree.map(of, one), jax.ShapeDtypeStruct((size,), bool, sharding=place)
-
-
-def _chunk_size(run: Run) -> int:
-    num = run.workers.num
-    most = max(CHUNK, run.batch_size // run.microbatches)
-    return num * -(-min(len(run.dataset.test), most) // num)
-
-
-def _chunks(run: Run) -> Iterator[tuple[Any, np.ndarray]]:
-    """The test set in chunks (batch, real) of one size that W divides; the last one is padded."""
-    source, size = run.dataset.test, _chunk_size(run)
-    for start in range(0, len(source), size):
-        index = np.arange(start, start + size)
-        real = index < len(source)
-        yield source[np.where(real, index, 0)], real
 
 
 def _pool(statistics: Any) -> Any:

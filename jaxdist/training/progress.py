@@ -4,15 +4,26 @@ import contextlib
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 PLAIN_SECONDS = 10
 """Between two lines where the console is no terminal."""
 
-Show = Callable[[Mapping[str, Any] | str], None]
-"""Shows a line of metrics, or one of words."""
+
+class Evaluating(NamedTuple):
+    """How far an evaluation is: `done` of its `total` batches."""
+
+    done: int
+    total: int
+
+    def __str__(self) -> str:
+        return f"evaluating, {self.done} of {self.total} batches"
+
+
+Show = Callable[[Mapping[str, Any] | str | Evaluating], None]
+"""Shows a line of metrics, one of words, or how far an evaluation is."""
 
 
 @contextlib.contextmanager
@@ -50,23 +61,34 @@ def _bar(title: str, step: int, steps: int) -> Iterator[Show]:
     )
     with rich.Progress(*columns) as bar:
         task = bar.add_task(title, completed=step, total=steps, brief="compiling")
+        brief = ""
 
         def show(line):
+            nonlocal brief
             if isinstance(line, str):
                 bar.console.print(f"{title}: {line}", markup=False, highlight=False, soft_wrap=True)
+            elif isinstance(line, Evaluating):
+                bar.update(task, brief=str(line) if line.done < line.total else brief)
             else:
-                bar.update(task, completed=line["step"], brief=_brief(line))
+                brief = _brief(line)
+                bar.update(task, completed=line["step"], brief=brief)
 
         yield show
 
 
 def _lines(title: str, steps: int) -> Show:
-    shown = -float("inf")
+    shown = evaluating = -float("inf")
 
     def show(line):
-        nonlocal shown
+        nonlocal shown, evaluating
         if isinstance(line, str):
             print(f"{title}: {line}", flush=True)
+        elif isinstance(line, Evaluating):
+            if not line.done:  # a short evaluation prints nothing
+                evaluating = time.monotonic()
+            elif time.monotonic() - evaluating > PLAIN_SECONDS:
+                evaluating = time.monotonic()
+                print(f"{title}: {line}", flush=True)
         elif line["step"] == steps or time.monotonic() - shown > PLAIN_SECONDS:
             shown = time.monotonic()
             print(f"{title}: step {line['step']} of {steps}, {_brief(line)}", flush=True)

@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 import importlib.util
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -14,8 +14,9 @@ from jax.sharding import PartitionSpec as P
 
 from jaxdist._compat import run as old_run
 from jaxdist.checks import check_integer, check_least
-from jaxdist.data import Dataset, Sampler, SlowSource, UniformSampler
+from jaxdist.data import Dataset, Sampler, SlowSource, Source, UniformSampler
 from jaxdist.data.ahead import check_grain
+from jaxdist.data.subsets import Subset, SubsetSampler
 from jaxdist.flatness import Oracle
 from jaxdist.names import lookup
 from jaxdist.tasks import Task
@@ -26,6 +27,7 @@ from jaxdist.workers import Workers
 
 LOCAL = ("vmap", "unroll")
 BATCH_NORM = ("local", "average", "reestimate")
+EVAL_MODELS = ("mean", "center", "workers")
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -61,6 +63,11 @@ class Run:
         shared_noise: whether all workers perturb alike where the gradient is taken at perturbed
             parameters; else each draws its own noise.
         eval_every: steps between evaluations; 0 for the end only.
+        eval_models: which of "mean", "center" and "workers" are scored; "mean" is required.
+        eval_examples: the size of the fixed random subset of the test set, and of the validation
+            split, that is scored; None for all examples.
+        validation: held-out examples on which the mean is scored too, or None. If they are part of
+            `dataset.train`, as from `data.subsets.hold_out`, `shards` must leave them out.
         log_every: steps between lines of metrics.
         checkpoint_every: steps between checkpoints; 0 for the end only.
         checkpoint_seconds: the most seconds between checkpoints, see `autosave.Autosave`; 0 for no
@@ -111,6 +118,9 @@ class Run:
     features: bool = False
     shared_noise: bool = False
     eval_every: int = 100
+    eval_models: Sequence[str] = EVAL_MODELS
+    eval_examples: int | None = None
+    validation: Source | None = None
     log_every: int = 10
     checkpoint_every: int = 500
     checkpoint_seconds: float | None = None
@@ -136,6 +146,9 @@ class Run:
         for name, low in least.items():
             check_integer(name, getattr(self, name), low)
         check_microbatches(self.batch_size, self.microbatches)
+        check_evaluation(self.eval_models, self.eval_examples)
+        if self.validation is not None and not len(self.validation):
+            raise ValueError("validation has no examples: expected at least one, or None")
         check_grain("read_processes", self.read_processes)
         if self.checkpoint_seconds is not None:
             check_least("checkpoint_seconds", self.checkpoint_seconds)
@@ -199,8 +212,20 @@ class Run:
     @functools.cached_property
     def probe_sampler(self) -> UniformSampler:
         """Which examples of the whole training set each worker sees in its probe batches."""
-        num = len(self.dataset.train)
-        return UniformSampler(num, self.workers.num, self.batch_size, self.seed)
+        draws = self.workers.num, self.batch_size, self.seed
+        if self.validation is None:
+            return UniformSampler(len(self.dataset.train), *draws)
+        return SubsetSampler(self._in_shards, *draws)
+
+    @property
+    def trained_on(self) -> Source:
+        """The training examples without the validation split."""
+        train = self.dataset.train
+        return train if self.validation is None else Subset(train, self._in_shards)
+
+    @functools.cached_property
+    def _in_shards(self) -> np.ndarray:
+        return np.unique(np.concatenate(self.shards))
 
     @property
     def batch_sharding(self) -> jax.sharding.Sharding:
@@ -223,6 +248,20 @@ def check_wandb(project: str) -> None:
         raise ValueError(f"wandb={project!r}: allowed are names of a project without /\\#?%:")
     if importlib.util.find_spec("wandb") is None:
         raise ValueError(f"wandb={project!r} needs wandb: pip install wandb")
+
+
+def check_evaluation(models: Sequence[str], examples: int | None) -> None:
+    """Raises a ValueError unless an evaluation can score these models on so many examples."""
+    if isinstance(models, str):
+        raise ValueError(f"eval_models={models!r}: expected a list of names, such as ['mean']")
+    for name in models:
+        lookup(dict.fromkeys(EVAL_MODELS), name, "eval_models entry")
+    if "mean" not in models:
+        raise ValueError(
+            f"eval_models={tuple(models)} must include 'mean', whose scores are the test metrics"
+        )
+    if examples is not None:
+        check_integer("eval_examples", examples, 1)
 
 
 def check_microbatches(batch_size: int, microbatches: int) -> None:

@@ -39,7 +39,9 @@ class Target(NamedTuple):
         return f"{self.name} {'>=' if self.rising else '<='} {self.value:g}"
 
 
-def read(text: str, headline: Headline, *, argument: str = "target") -> Target:
+def read(
+    text: str, headline: Headline, *, argument: str = "target", validation: bool = False
+) -> Target:
     """Reads "0.9" (of the headline), "NAME=0.9", "NAME>=0.9" or "NAME<=0.9".
 
     With "=" the headline goes in its own direction, and what ends in "loss" falls.
@@ -48,6 +50,7 @@ def read(text: str, headline: Headline, *, argument: str = "target") -> Target:
         text: as above.
         headline: of the task.
         argument: where the text is from, for the errors.
+        validation: whether a number alone is of the validation split instead of the test set.
 
     Raises:
         ValueError: for another form, a direction that is not known, or a value that cannot be
@@ -63,7 +66,7 @@ def read(text: str, headline: Headline, *, argument: str = "target") -> Target:
     )
     if (match := re.fullmatch(r"(?:(\w+)(>=|<=|=))?([^<>=]+)", text)) is None:
         raise wrong
-    name, how = match[1] or headline.test, match[2] or "="
+    name, how = match[1] or (headline.validation if validation else headline.test), match[2] or "="
     try:
         value = float(match[3])
     except ValueError:
@@ -71,7 +74,7 @@ def read(text: str, headline: Headline, *, argument: str = "target") -> Target:
     if not math.isfinite(value):
         raise wrong
     rising = {">=": True, "<=": False}.get(how)
-    if name == headline.test:
+    if name in (headline.test, headline.validation):
         if rising not in (None, headline.higher_is_better):
             better = "more" if headline.higher_is_better else "less"
             raise ValueError(
@@ -99,6 +102,8 @@ def check(target: Target, names: Collection[str], *, argument: str = "target") -
     if target.name not in names:
         near = nearest(target.name, names)
         hint = f"; did you mean {near!r}?" if near else ""
+        if re.sub("^validation_", "test_", target.name) in names:
+            hint = "; hold out a validation split with --validation FRACTION"
         raise ValueError(
             f"{argument}={target.name!r} is in no evaluation{hint} "
             f"(allowed: {', '.join(sorted(names))})"

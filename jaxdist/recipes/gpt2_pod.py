@@ -1,0 +1,28 @@
+"""GPT-2 with DiLoCo on token shards: one worker for each accelerator of a pod.
+
+Data:      GPT-2 token ids in shards, see "tokens" in docs/own_data.md
+Command:   jaxdist train --config gpt2_pod --workdir gs://BUCKET/gpt2
+           --data.path "gs://BUCKET/tokens/*train*.bin"
+           --data.test_path "gs://BUCKET/tokens/*val*.bin"
+Hardware:  any number of accelerators; on 64, a step takes 524,288 tokens and the run 10.5 billion
+Time:      not measured; jaxdist preflight estimates it
+Expected:  not run to the end by us
+Source:    the gpt2 recipe; the length, the period and the evaluation are ours
+"""
+
+import dataclasses
+
+from jaxdist.config import component
+from jaxdist.recipes.base import gpt2
+
+config = dataclasses.replace(
+    gpt2("diloco", period=50),
+    data=component("data", "tokens", path="tokens", length=1024),
+    workers=0,
+    steps=20_000,
+    eval_every=500,
+    eval_models=("mean",),
+    eval_examples=4096,
+    log_every=50,
+    checkpoint_every=500,
+)
