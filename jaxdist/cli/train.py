@@ -49,7 +49,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     )
     parser.add_argument("--config", help="a recipe's name, a .py file, or a run's config.json")
     parser.add_argument(
-        "--workdir", type=cli.path, help="folder for metrics, plots and checkpoints"
+        "--workdir", type=cli.location, help="folder or gs:// address for metrics and checkpoints"
     )
     cli.add_unfinished_status(parser)
     given = cli.peek(parser, argv, "config")
@@ -70,7 +70,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
         Attributes:
             config: A recipe's name (see --list), a .py file that sets `config`, or a run's
                 config.json.
-            workdir: Folder for metrics, plots and checkpoints.
+            workdir: Folder or gs:// address for metrics, plots and checkpoints.
             parts: Replace components, such as 'model=cnn' or 'shards=dirichlet(alpha=0.1)'.
             rules: Replace the rule, such as easgd or 'easgd(period=8)'. Its options default to the
                 recipe's settings for that rule; flags such as --rule.period change them.
@@ -126,16 +126,21 @@ def report(summary: Mapping[str, Any], workdir: str | Path, headline: "Headline"
     from rich.console import Console
     from rich.text import Text
 
+    from jaxdist import storage
+
     summary = {name: math.nan if value is None else value for name, value in summary.items()}
-    workers = [math.nan if value is None else value for value in summary[headline.workers]]
-    rows = {
-        headline.title: f"{summary[headline.test]:.4f}  at the mean of the workers",
-        "": f"{min(workers):.4f} to {max(workers):.4f}  of each worker alone",
+    workers = [math.nan if value is None else value for value in summary.get(headline.workers, [])]
+    rows = {headline.title: f"{summary[headline.test]:.4f}  at the mean of the workers"}
+    if workers:
+        rows[""] = f"{min(workers):.4f} to {max(workers):.4f}  of each worker alone"
+    if headline.validation in summary:
+        rows[headline.validation.replace("_", " ")] = f"{summary[headline.validation]:.4f}"
+    rows |= {
         "test loss": f"{summary['test_loss']:.4f}",
         "consensus distance": f"{summary['consensus_distance']:.4g}",
         "bytes sent": f"{summary['bytes_sent_per_worker']:,}  by a worker, on average",
         "time": f"{summary['seconds']:.1f} s for {summary['steps']} steps, with compiling",
-        "plots": str(Path(workdir).absolute() / "plots"),
+        "plots": str(storage.absolute(workdir) / "plots"),
     }
     if "epsilon" in summary:
         rows["privacy"] = (
@@ -145,7 +150,7 @@ def report(summary: Mapping[str, Any], workdir: str | Path, headline: "Headline"
     console = Console(soft_wrap=True)
     console.print()
     for name, value in rows.items():
-        console.print(Text.assemble((f"{name:20}", "bold"), value))
-    if len(workers) > 1 and not summary["bytes_sent_per_worker"]:
+        console.print(Text.assemble((f"{name:19} ", "bold"), value))
+    if summary.get("workers", len(workers)) > 1 and not summary["bytes_sent_per_worker"]:
         advice = "train for more steps, or lower --rule.period"
         print(f"warning: the workers never communicated; {advice}", file=sys.stderr)
