@@ -12,6 +12,7 @@ COMMANDS = {
     "sweep": "train several recipes, rules or seeds and compare them",
     "report": "write an HTML page about runs",
     "export": "write a run's model to a .safetensors or .npz file",
+    "prepare": "download and prepare a tensorflow-datasets data set",
     "preflight": "estimate memory, communication and step time on accelerators",
     "sharpness": "measure the sharpness of the loss at a checkpoint",
     "robustness": "measure accuracy under adversarial attacks",

@@ -1,21 +1,25 @@
 """Data sets of tensorflow-datasets, read at random without TensorFlow.
 
-A set is prepared once, in the format array_record, by a command that `tfds` names when it does not
-find the set. Most sets of images need TensorFlow for it: `pip install -e ".[prepare]"`. ImageNet
-must first be downloaded by hand, to DIR/downloads/manual.
+A data set is prepared once, in the array_record format, by `jaxdist prepare NAME`.
 """
 
 import dataclasses
 import difflib
 import functools
+import os
+import shlex
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from jaxdist import storage
 from jaxdist.data.images import MODES, Fit, Threads
 from jaxdist.data.sources import ArraySource, Dataset, image_dataset
 from jaxdist.names import install
+
+INFO = "dataset_info.json"
+"""The file that describes a prepared data set. It is uploaded to a bucket last."""
 
 
 def tfds(
@@ -33,14 +37,13 @@ def tfds(
 ) -> Dataset:
     """A prepared tensorflow-datasets data set with an image and a class label per example.
 
-    Prepare it once with (all on one line):
-    `python -c "import tensorflow_datasets as tfds; tfds.builder('NAME', data_dir='DIR',
-    file_format='array_record').download_and_prepare()"`.
+    Prepare it once with `jaxdist prepare NAME --data_dir DIR`.
 
     Args:
         name: data set name, such as mnist, cifar10 or imagenet2012, or "name/config:version".
         data_dir: folder of the prepared data; None uses $TFDS_DATA_DIR, or else
-            ~/tensorflow_datasets.
+            ~/tensorflow_datasets. From a gs:// address, each host copies the data set to its disk
+            once.
         train_split: split used for training, such as "train" or "train[:90%]".
         test_split: split used for testing ("validation" for imagenet2012).
         image_key: name of the image feature.
@@ -165,29 +168,61 @@ class RecordSource:
         return np.array([example[self._label_key] for example in examples], np.int32)
 
 
-def _builder(name: str, data_dir: str | None) -> Any:
-    """The builder of a set that is prepared."""
+def data_root(data_dir: str | Path | None) -> storage.Location:
+    """The folder or bucket address that `data_dir` stands for."""
+    default = os.environ.get("TFDS_DATA_DIR") or "~/tensorflow_datasets"
+    return storage.path("data_dir", data_dir or default)
+
+
+def find_builder(name: str, local: str | Path | None, shown: str | None) -> Any:
+    """The builder of a data set in a local folder, prepared or not.
+
+    Args:
+        name: the data set's name.
+        local: the folder; None for the default.
+        shown: the `data_dir` that the user gave, for the error.
+
+    Raises:
+        ValueError: if the data set is unknown or cannot be read.
+    """
     import tensorflow_datasets  # takes half a second to import
 
     try:
         parsed, _ = tensorflow_datasets.core.naming.parse_builder_name_kwargs(name)
         if parsed.namespace:
             raise ValueError(f"sets of others, as {parsed.namespace!r}, come with code of theirs")
-        builder = tensorflow_datasets.builder(name, data_dir=data_dir)
-        prepared = bool(builder.info.splits)
-    except (ValueError, AssertionError, ImportError) as error:
+        return tensorflow_datasets.builder(name, data_dir=local and str(local))
+    except (ValueError, AssertionError, ImportError, FileNotFoundError) as error:
         known = tensorflow_datasets.list_builders(with_community_datasets=False)
         near = difflib.get_close_matches(name, known, n=1)
         hint = f"; did you mean {near[0]!r}?" if near and name not in known else ""
         reason = (str(error).splitlines() or [""])[0]
         raise ValueError(
             f"name={name!r} is no set of tensorflow-datasets that can be read in "
-            f"data_dir={data_dir!r}{hint} ({reason})"
+            f"data_dir={shown!r}{hint} ({reason})"
         ) from error
-    if not prepared:
-        how = _how_to_prepare(name, data_dir)
-        raise ValueError(f"name={name!r} is not prepared in data_dir={data_dir!r}; {how}")
-    return builder
+
+
+def _builder(name: str, data_dir: str | None) -> Any:
+    """The builder of a set that is prepared."""
+    root = data_root(data_dir)
+    local = _local_copy(name, root) if storage.is_remote(root) else data_dir
+    if local is not None or not storage.is_remote(root):
+        builder = find_builder(name, local, data_dir)
+        if builder.info.splits:
+            return builder
+    how = _how_to_prepare(name, data_dir)
+    raise ValueError(f"name={name!r} is not prepared in data_dir={str(root)!r}; {how}")
+
+
+def _local_copy(name: str, root: storage.Location) -> str | None:
+    """A local data folder with a copy of the bucket's data set; None if that is not prepared."""
+    import tensorflow_datasets
+
+    folder = root / tensorflow_datasets.core.naming.parse_builder_name_kwargs(name)[0].name
+    if not any(Path(file).name == INFO for file in storage.files(folder)):
+        return None
+    return str(storage.cached(folder).parent)
 
 
 def _records(builder: Any, image_key: str, option: str, split: str) -> Any:
@@ -211,8 +246,7 @@ def _records(builder: Any, image_key: str, option: str, split: str) -> Any:
 
 
 def _how_to_prepare(name: str, data_dir: str | None) -> str:
-    return (
-        f'prepare it once with {install("prepare")} and `python -c "import '
-        f"tensorflow_datasets as tfds; tfds.builder({name!r}, data_dir={data_dir!r}, "
-        "file_format='array_record').download_and_prepare()\"`"
+    command = shlex.join(
+        ["jaxdist", "prepare", name, *(["--data_dir", data_dir] if data_dir else [])]
     )
+    return f"prepare it once with `{command}`, after {install('prepare')}"

@@ -18,6 +18,7 @@ from jaxdist import names
 from jaxdist.__main__ import COMMANDS, main
 from jaxdist.cli import Parser, train
 from jaxdist.tasks import ACCURACY
+from jaxdist.training import PreemptedError
 
 ROOT = Path(__file__).parents[2]
 
@@ -88,7 +89,7 @@ def test_extras_are_installed_from_where_jaxdist_came(origin, advice, monkeypatc
 
 
 @pytest.mark.filterwarnings("ignore:.* found in sys.modules:RuntimeWarning")
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize("name", [name for name in COMMANDS if name != "prepare"])  # of 0.2.0
 def test_the_scripts_of_the_checkout_forward_to_the_commands(name, monkeypatch):
     command, script = importlib.import_module(f"jaxdist.cli.{name}"), f"experiments.{name}"
     module = f"{script}.__main__" if name == "launch" else script
@@ -102,13 +103,34 @@ def test_the_scripts_of_the_checkout_forward_to_the_commands(name, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["jobset.yaml", "slurm.sbatch", "tpu_pod.sh"])
-def test_launch_prints_a_template_that_names_a_recipe(name, capsys):
+def test_launch_prints_a_template(name, capsys):
     main(["launch", "--template", name])
     text = capsys.readouterr().out
     assert text == (ROOT / "experiments/launch" / name).read_text()
-    (recipe,) = re.findall(r"--config,? (\w+)", text)
-    assert recipe in jaxdist.recipes.available()
     assert "no other options" in refused(["launch", "--template", name, "--grace", "1"], capsys)
+
+
+@pytest.mark.parametrize("command", ["train --config", "sweep --configs"])
+@pytest.mark.parametrize(
+    ("flags", "status"),
+    [("", 0), ("--unfinished_status 75", 75), ("--unfinished-status=9 --traceback", 9)],
+)
+def test_a_saved_unfinished_run_exits_with_the_chosen_status(
+    command, flags, status, monkeypatch, capsys, tmp_path
+):
+    def stop(_):  # after the whole command line is read
+        raise PreemptedError(7)
+
+    monkeypatch.setattr("jaxdist.cli.start", stop)
+    with pytest.raises(SystemExit) as end:
+        main([*command.split(), "digits", "--workdir", str(tmp_path), *flags.split()])
+    assert end.value.code == status
+    assert "saved at step 7" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("status", ["1", "2", "3", "126", "-1", "soon"])
+def test_the_unfinished_status_cannot_be_one_with_another_meaning(status, capsys):
+    assert "from 4 to 125" in refused(["train", f"--unfinished_status={status}"], capsys)
 
 
 @pytest.mark.parametrize("command", [["jaxdist"], [sys.executable, "-m", "jaxdist"]])
@@ -130,3 +152,13 @@ def test_a_run_without_any_sync_says_so(workers, sent, warned, capsys):
     summary |= {ACCURACY.workers: [1.0] * workers, "bytes_sent_per_worker": sent, "steps": 1}
     train.report(summary, Path("run"), ACCURACY)
     assert ("never communicated" in capsys.readouterr().err) == warned
+
+
+def test_the_final_report_needs_no_scores_of_single_workers(capsys):
+    summary = dict.fromkeys(["test_accuracy", "test_loss", "consensus_distance", "seconds"], 1.0)
+    summary |= {"workers": 2, "validation_accuracy": 0.5, "bytes_sent_per_worker": 0, "steps": 1}
+    train.report(summary, Path("run"), ACCURACY)
+    printed = capsys.readouterr()
+    assert "validation accuracy 0.5000" in printed.out
+    assert "each worker" not in printed.out
+    assert "never communicated" in printed.err

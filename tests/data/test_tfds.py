@@ -139,7 +139,7 @@ def test_tfds_decodes_large_jpegs_as_if_at_full_size():
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"name": "mnist"}, r"'mnist' is not prepared.*pip install.*download_and_prepare\(\)"),
+        ({"name": "mnist"}, "'mnist' is not prepared.*`jaxdist prepare mnist --data_dir /.*pip"),
         ({"name": "cifar11"}, "'cifar11' is no set.*did you mean 'cifar10"),
         ({"test_split": "tset"}, r"test_split='tset': allowed are the splits \['train', 'test'\]"),
         ({"image_key": "img"}, r"image_key='img': allowed are the features .*'image', 'label'"),
