@@ -30,6 +30,7 @@ nav:
       - Decentralised training: graphs.md
       - Compression: compression.md
       - Overlap and stragglers: time.md
+      - Training on a pod: pods.md
       - Clusters and faults: clusters.md
       - Accelerators: accelerators.md
       - Large models: long_models.md

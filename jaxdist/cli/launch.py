@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from jaxdist._compat import flags as old_flags
-from jaxdist.cli import Parser
+from jaxdist.cli import BAD_INPUT, DIVERGED, Parser
 from jaxdist.cli.arguments import NATURAL, POSITIVE, at_least
 from jaxdist.cli.flags import split
 
@@ -22,7 +22,7 @@ PROG = "jaxdist launch"
 TEMPLATES = Path(__file__).with_name("templates")
 _TIMEOUT = "--xla_cpu_collective_timeout_seconds"
 _LONGEST_PAUSE = 60
-_REFUSED = 2  # how a command ends whose arguments are wrong
+_FINAL = (BAD_INPUT, DIVERGED)  # a restart would only repeat these
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -70,18 +70,29 @@ def _check_elastic(parser: argparse.ArgumentParser, command: Sequence[str]) -> N
             )
 
 
+def _unfinished_status(command: Sequence[str]) -> int:
+    """The value of the command's `--unfinished_status`, or 0."""
+    given = re.findall(r"--unfinished[_-]status[ =](\d+)", " ".join(command))
+    return int(given[-1]) if given else 0
+
+
 def launch(arguments: argparse.Namespace, command: Sequence[str]) -> int:
     """Runs the command until it succeeds or was restarted often enough.
+
+    Bad input (status 2) and divergence (status 3) are not restarted.
 
     Returns:
         The status to end with.
     """
     from jaxdist.launch.processes import Launcher
 
-    with Launcher(command, arguments.grace) as launcher:
+    with Launcher(command, arguments.grace, unfinished=_unfinished_status(command)) as launcher:
         for restart in range(arguments.restarts + 1):
             status = launcher.run(environments(arguments, arguments.processes))
             if status == 0 or launcher.stopped or restart == arguments.restarts:
+                return status
+            if status in _FINAL:
+                launcher.log(f"no restart: status {status} means bad input or divergence")
                 return status
             seconds = min(2**restart, _LONGEST_PAUSE)
             launcher.log(f"restart {restart + 1} of {arguments.restarts} in {seconds} s")
@@ -93,21 +104,21 @@ def generations(arguments: argparse.Namespace, command: Sequence[str]) -> int:
     """Runs the command in as many processes as there are, from one change of their number on.
 
     Each generation has new processes, which go on from the last checkpoint: fewer after some were
-    lost, more after `JOIN`. A command that refuses its arguments (status 2), or fails in all
-    processes alike, is not run again.
+    lost, more after `JOIN`. A command that refuses its arguments (status 2), diverges (status 3)
+    or fails in all processes alike is not run again.
 
     Returns:
         The status to end with.
     """
     from jaxdist.launch.processes import JOIN, Launcher
 
-    num = arguments.processes
-    with Launcher(command, arguments.grace, elastic=True) as launcher:
+    num, unfinished = arguments.processes, _unfinished_status(command)
+    with Launcher(command, arguments.grace, elastic=True, unfinished=unfinished) as launcher:
         launcher.log(f"kill -{JOIN.name[3:]} {os.getpid()} adds a process")
         while True:
             status = launcher.run(environments(arguments, num))
             done = not (launcher.lost or launcher.joining)
-            if done or launcher.stopped or status == _REFUSED:
+            if done or launcher.stopped or status in _FINAL:
                 return status
             num += launcher.joining - launcher.lost
             if num < arguments.min_processes:
@@ -178,7 +189,8 @@ def _parser() -> Parser:
         type=natural,
         default=0,
         metavar="N",
-        help="restart all processes, at most N times, when one fails (default: %(default)s)",
+        help="restart all processes, at most N times, when one fails, except with status 2 (bad "
+        "input) or 3 (divergence) (default: %(default)s)",
     )
     add(
         "--elastic",

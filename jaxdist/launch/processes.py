@@ -38,6 +38,8 @@ class Launcher:
         elastic: whether the run goes on with those that are left, or with more: the others are
             killed soon after one failed, since without it they can neither go on nor save, and all
             save and end where one is to join.
+        unfinished: the exit status of a process that saved and stopped early. It is not a failure,
+            so the others keep their time to save.
 
     Attributes:
         stopped: the signal that ended the run, if one did.
@@ -46,8 +48,11 @@ class Launcher:
         joining: how many are to join after it.
     """
 
-    def __init__(self, command: Sequence[str], grace: float, elastic: bool = False):
+    def __init__(
+        self, command: Sequence[str], grace: float, elastic: bool = False, unfinished: int = 0
+    ):
         self._command, self._grace, self._elastic = command, grace, elastic
+        self._unfinished = unfinished
         self._output = Output()
         self._events: queue.SimpleQueue[tuple[int, int] | signal.Signals] = queue.SimpleQueue()
         self._running: dict[int, int] = {}  # process index -> process id, which is its group's
@@ -82,8 +87,8 @@ class Launcher:
         """Starts one process with each environment and waits until all have ended.
 
         Returns:
-            0 if all ended with 0; otherwise that of the first that failed, 128 plus the signal
-            where one killed it; 128 plus the signal that stopped the launcher.
+            0 or `unfinished` if none failed; otherwise that of the first that failed, 128 plus the
+            signal where one killed it; 128 plus the signal that stopped the launcher.
         """
         self.joining = 0
         for i, environment in enumerate(environments):
@@ -127,7 +132,7 @@ class Launcher:
         self._events.put((index, status))
 
     def _wait(self) -> int:
-        self._failed, self._killed = 0, False
+        self._failed, self._saved, self._killed = 0, 0, False
         self._struck: list[int] = []
         self._allowed = 0.0
         self._deadline: float | None = None
@@ -145,7 +150,9 @@ class Launcher:
         self.lost = self._struck.count(signal.SIGKILL)
         if self._failed and not self.joining and (self._killed or self._struck):
             self.lost = max(self.lost, 1)  # the one that failed first
-        return 128 + self.stopped if self._failed and self.stopped else self._failed
+        if not self._failed:
+            return self._saved
+        return 128 + self.stopped if self.stopped else self._failed
 
     def _signalled(self, number: signal.Signals) -> None:
         if number == JOIN:
@@ -164,7 +171,8 @@ class Launcher:
 
     def _ended(self, index: int, status: int) -> None:
         del self._running[index]
-        if not status:
+        if status in (0, self._unfinished):
+            self._saved = self._saved or status
             return
         if status < 0 and not self._killed:
             self._struck.append(-status)

@@ -100,21 +100,21 @@ def test_generations_shrink_and_grow():
 ONE_FAILS = """
 import os, sys, time
 time.sleep(300 * (os.environ["JAX_PROCESS_ID"] != "0"))
-sys.exit(3)
+sys.exit(int(sys.argv[1]))
 """
 
 
 def test_one_that_fails_alone_is_lost():
-    with elastic(2, sys.executable, "-c", ONE_FAILS) as launch:
-        assert launch.wait(SECONDS) == 3
+    with elastic(2, sys.executable, "-c", ONE_FAILS, "4") as launch:
+        assert launch.wait(SECONDS) == 4
         output = launch.stdout.read()
         assert "goes on with 1 process from the last checkpoint" in output
-        assert output.count("process 0 ended with status 3") == 2
+        assert output.count("process 0 ended with status 4") == 2
 
 
 def test_what_fails_everywhere_is_not_tried_again():
-    with elastic(2, sys.executable, "-c", "raise SystemExit(3)") as launch:
-        assert launch.wait(SECONDS) == 3
+    with elastic(2, sys.executable, "-c", "raise SystemExit(4)") as launch:
+        assert launch.wait(SECONDS) == 4
         assert "goes on" not in launch.stdout.read()
 
 
@@ -128,9 +128,10 @@ def test_fewer_than_wanted_end_the_run():
         assert "1 left, fewer than --min-processes 2" in launch.stdout.read()
 
 
-def test_what_is_refused_is_not_tried_again():
-    with elastic(2, sys.executable, "-c", "raise SystemExit(2)") as launch:
-        assert launch.wait(SECONDS) == 2
+@pytest.mark.parametrize("status", [2, 3])
+def test_bad_input_and_divergence_are_not_tried_again(status):
+    with elastic(2, sys.executable, "-c", ONE_FAILS, str(status)) as launch:
+        assert launch.wait(SECONDS) == status
         assert "goes on" not in launch.stdout.read()
 
 

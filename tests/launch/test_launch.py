@@ -276,6 +276,15 @@ def test_termination_lets_them_save(number):
     assert errors == f"launch: {number.name}, passed on to processes 0, 1\n"
 
 
+def test_a_saved_unfinished_run_keeps_its_status():
+    """It is no failure: the launcher does not restart it or turn its status into 143."""
+    code = PATIENT.replace('print("saved")', "75") + "# --unfinished_status=75"
+    with running(2, code, "--restarts", "1") as (launcher, _):
+        launcher.terminate()
+        assert launcher.wait(SECONDS) == 75
+        assert launcher.stderr.read() == "launch: SIGTERM, passed on to processes 0, 1\n"
+
+
 def test_termination_is_bounded():
     """Processes that do not heed SIGTERM, as under JAX's runtime, are killed after the grace."""
     with running(2, STUBBORN, "--grace", "1", "--restarts", "3") as (launcher, pids):
@@ -330,6 +339,13 @@ def test_restarts(tmp_path, failures, starts, status):
     assert len(logs[0]) == len(set(logs[0])) == starts
     told = ["process 1 ended with status 4", "restart 1 of 1 in 1 s"]
     assert done.stderr.splitlines()[:2] == [f"launch: {line}" for line in told]
+
+
+@pytest.mark.parametrize(("status", "starts"), [(2, 1), (3, 1), (75, 2)])
+def test_only_what_may_succeed_is_restarted(status, starts):
+    code = f"print('started'); raise SystemExit({status})  # --unfinished_status 75"
+    done = run(1, code, "--restarts", "1")
+    assert (done.returncode, done.stdout.count("started")) == (status, starts)
 
 
 def test_stop_between_restarts():
@@ -422,65 +438,3 @@ def test_starts_quickly():
         check=True,
     )
     assert done.stdout == "set()\n"
-
-
-def with_programs(folder, **programs):
-    """An environment whose PATH begins with these shell scripts."""
-    for name, script in programs.items():
-        (folder / name).write_text(f"#!/bin/bash\n{script}\n")
-        (folder / name).chmod(0o755)
-    return environment(PATH=f"{folder}:{os.environ['PATH']}")
-
-
-@pytest.mark.parametrize("hosts", ["10.0.0.1,10.0.0.2", "a:1:10.0.0.1,b:2:10.0.0.2"])
-def test_tpu_pod(tmp_path, hosts):
-    """What `run` sends to the hosts joins them and keeps the command's words."""
-    (tmp_path / "jaxdist/.venv/bin").mkdir(parents=True)
-    (tmp_path / "jaxdist/.venv/bin/activate").touch()
-    env = with_programs(
-        tmp_path,
-        gcloud='for word; do case $word in --command=*) exec bash -c "${word#*=}";; esac; done',
-        curl=f"case ${{!#}} in */agent-worker-number) echo 1;; *) echo {hosts};; esac",
-    )
-    script = ROOT / "experiments/launch/tpu_pod.sh"
-    shown = 'echo "$JAX_COORDINATOR_ADDRESS $JAX_NUM_PROCESSES $JAX_PROCESS_ID $1"'
-    done = subprocess.run(
-        [script, "run", "pod", "zone", "bash", "-c", shown, "0", "two  words"],
-        cwd=tmp_path,
-        env=env,
-        capture_output=True,
-        text=True,
-        timeout=SECONDS,
-        check=True,
-    )
-    assert done.stdout == "10.0.0.1:8482 2 1 two  words\n"
-
-
-@pytest.mark.parametrize(
-    ("train", "restarts", "requeued"),
-    [("exit 3", 0, True), ("exit 3", 10, False), ("touch runs/summary.json", 0, False)],
-)
-def test_slurm(tmp_path, train, restarts, requeued):
-    """A run that is not finished is queued again, a bounded number of times."""
-    for folder in (".venv/bin", "runs"):
-        (tmp_path / folder).mkdir(parents=True)
-    (tmp_path / ".venv/bin/activate").touch()
-    env = with_programs(tmp_path, srun=f'echo "$@"; {train}', scontrol='echo "$@"')
-    slurm = {
-        "SLURM_CPUS_PER_TASK": "8",
-        "SLURM_JOB_ID": "77",
-        "SLURM_RESTART_COUNT": str(restarts),
-    }
-    done = subprocess.run(
-        ["bash", ROOT / "experiments/launch/slurm.sbatch", "runs", "--seed", "1"],
-        cwd=tmp_path,
-        env=env | slurm,
-        capture_output=True,
-        text=True,
-        timeout=SECONDS,
-        check=False,
-    )
-    first, *others = done.stdout.splitlines()
-    assert first.endswith("-m jaxdist train --workdir runs --seed 1")
-    assert others == (["requeue 77"] if requeued else [])
-    assert done.returncode == (3 if "exit" in train else 0)

@@ -1,11 +1,12 @@
-# Trains in several pods of a Kubernetes cluster that has JobSet (https://jobset.sigs.k8s.io):
+# Trains on GPUs in several pods of a Kubernetes cluster with JobSet (https://jobset.sigs.k8s.io):
 #
 #   jaxdist launch --template jobset.yaml > jobset.yaml
 #   kubectl apply -f jobset.yaml
 #   kubectl logs -f -l jobset.sigs.k8s.io/jobset-name=jaxdist --prefix --tail=-1
 #
-# Not run by us: no cluster here. Change what is marked <-. The image is yours: this repository in
-# /jaxdist, installed with `pip install -c constraints.txt -e ".[train,cuda]"` (or `.[train]`).
+# This file has never run on a real cluster. Change what is marked <-. Build the image yourself,
+# with jaxdist[train,cuda] installed, and put the data on the volume with
+# `jaxdist prepare cifar10 --data_dir /runs/tfds`. Guide: docs/pods.md. For TPUs: jobset_tpu.yaml.
 #
 # The pods join by the three JAX_ variables below. JAX's own detection would need the package
 # `kubernetes` in the image and a service account that may read pods and jobs; without the package
@@ -20,7 +21,11 @@ spec:
     enableDNSHostnames: true # JobSet makes a headless service of its own name
     publishNotReadyAddresses: true
   failurePolicy:
-    maxRestarts: 10 # all pods start again when one fails, and resume from the last checkpoint
+    maxRestarts: 10 # all pods restart when one fails or is evicted, and resume from the checkpoint
+    rules:
+      - name: badInputOrDivergence # as matched by podFailurePolicy below
+        action: FailJobSet
+        onJobFailureReasons: [PodFailurePolicy]
   replicatedJobs:
     - name: workers
       replicas: 1
@@ -30,6 +35,10 @@ spec:
           parallelism: 4 # <- pods, the same three times
           completions: 4 # <-
           backoffLimit: 0 # a pod cannot come back alone
+          podFailurePolicy:
+            rules:
+              - action: FailJob # a restart would only repeat these
+                onExitCodes: {containerName: train, operator: In, values: [2, 3]}
           template:
             spec:
               restartPolicy: Never
@@ -37,9 +46,11 @@ spec:
               containers:
                 - name: train
                   image: registry.example.com/jaxdist:latest # <-
-                  workingDir: /jaxdist
-                  command: [python, -m, jaxdist, train]
-                  args: [--config, cifar10, --rule, lgrawa, --workdir, /runs/a] # <-
+                  command: [python, -m, jaxdist, train, --unfinished_status=75]
+                  args: # <-
+                    - --config=cifar10_pod
+                    - --data.data_dir=/runs/tfds
+                    - --workdir=/runs/a
                   env:
                     - name: JAX_COORDINATOR_ADDRESS # JOBSET-JOB-0-0.JOBSET
                       value: jaxdist-workers-0-0.jaxdist:8476

@@ -2,12 +2,14 @@
 # Trains on several nodes by SLURM, one process per GPU. From the folder that holds .venv:
 #
 #   jaxdist launch --template slurm.sbatch > slurm.sbatch
-#   sbatch slurm.sbatch runs/a --config cifar10 --rule lgrawa --workers 0
+#   jaxdist prepare cifar10
+#   sbatch slurm.sbatch runs/a --config cifar10_pod
 #
 # The first argument is the run's folder; the others go to `jaxdist train`.
 #
-# Not run by us: no cluster here (a test runs it with stand-ins for srun and scontrol). Change the
-# numbers below and how Python is found. All nodes must share the environment and the run's folder.
+# This script has never run on a real cluster; it is tested against a mock srun and scontrol. Change
+# the numbers below and how Python is found. All nodes must share the environment, the data and the
+# run's folder.
 #
 # The processes join by themselves: JAX reads SLURM_JOB_ID, SLURM_STEP_NODELIST, SLURM_NTASKS,
 # SLURM_PROCID and SLURM_LOCALID, which srun sets (a plain `python` in this script would be alone),
@@ -27,22 +29,24 @@
 #SBATCH --cpus-per-task=8
 #SBATCH --time=04:00:00
 #SBATCH --requeue
-# SIGTERM to the tasks 300 s before the time is over: all agree on a step, save, and end with 0.
+# SIGTERM to the tasks 300 s before the time is over: all agree on a step, save, and exit with 75.
 #SBATCH --signal=TERM@300
 
-RESTARTS=10 # how often a run that ended before it was finished is queued again
+RESTARTS=10 # how often an unfinished run is requeued; raise it for runs of many time limits
 
-source .venv/bin/activate
+source .venv/bin/activate || exit 2
 
 workdir=${1:?the folder of the run is needed}
 shift
 
-srun --label --kill-on-bad-exit=1 --cpus-per-task="$SLURM_CPUS_PER_TASK" \
-    python -m jaxdist train --workdir "$workdir" "$@"
+# Every task gets time to exit by itself: srun would report a killed task's status instead.
+srun --label --kill-on-bad-exit=0 --wait=180 --cpus-per-task="$SLURM_CPUS_PER_TASK" \
+    python -m jaxdist train --workdir "$workdir" --unfinished_status 75 "$@"
 status=$?
 
-# The same command resumes from the last checkpoint; summary.json is there once it is finished.
-if [[ ! -e $workdir/summary.json && ${SLURM_RESTART_COUNT:-0} -lt $RESTARTS ]]; then
+# Requeue after any status but 0 (finished), 2 (bad input) and 3 (diverged). The same command
+# resumes from the last checkpoint.
+if [[ $status != [023] && ${SLURM_RESTART_COUNT:-0} -lt $RESTARTS ]]; then
     scontrol requeue "$SLURM_JOB_ID"
 fi
 exit $status
