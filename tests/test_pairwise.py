@@ -32,3 +32,18 @@ def test_the_option_gives_the_full_product(monkeypatch):
     monkeypatch.setattr(pairwise, "FULL", True)
     values = factors((2, 3, 4))
     assert pairwise.pairwise(*values) == list(itertools.product(*values))
+    assert pairwise.each_once(*values) == list(itertools.product(*values))
+    assert pairwise.share("abc", 1, of=2) == pairwise.only("abc", "b") == ["a", "b", "c"]
+
+
+def test_the_smaller_covers_leave_out_no_value(monkeypatch):
+    monkeypatch.setattr(pairwise, "FULL", False)
+    assert pairwise.each_once("ab", "xyz") == [("a", "x"), ("b", "y"), ("a", "z")]
+    assert [pairwise.share("abc", i, of=2) for i in range(2)] == [["a", "c"], ["b"]]
+
+
+def test_only_refuses_a_value_that_is_not_there(monkeypatch):
+    monkeypatch.setattr(pairwise, "FULL", False)
+    assert pairwise.only("abc", "c", "a") == ["a", "c"]
+    with pytest.raises(AssertionError, match="not all among"):
+        pairwise.only("abc", "d")
