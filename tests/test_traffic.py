@@ -11,6 +11,8 @@ import pytest
 
 from jaxdist import Workers, collectives, flatness, optimizers, rules, topology, traffic
 from jaxdist.topology.matcha import activation
+from tests.pairwise import FULL
+from tests.rules.families import FAMILIES
 
 W, PERIOD, D, LEAVES = 8, 4, 3 * 4 + 5 + 1, 3
 SCALAR, MODEL = 4, 4 * D
@@ -207,8 +209,14 @@ def test_a_sync_sends_the_minimum_and_a_local_step_nothing(name):
     assert collections.Counter(tally.at(0)) == every_step
 
 
+# One rule of each family, and one case of each option that changes what a branch holds.
+BRANCHING = [*FAMILIES, "lsgd groups", "lasgd delays", "local_sgd int8", "local_sgd median"]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("average")])
+@pytest.mark.parametrize(
+    "name", [n for n in CASES if (FULL or n in BRANCHING) and not n.startswith("average")]
+)
 def test_with_the_step_given_at_run_time_collectives_stand_in_branches_only(name):
     text, _ = compile_step(name, CASES[name][0], None)
     entry = text[re.search(r"^ENTRY ", text, re.M).start() :]

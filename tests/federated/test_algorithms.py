@@ -8,6 +8,7 @@ import pytest
 from jaxdist.federated import ALGORITHMS
 from tests.federated.problems import BATCH, SIZES, federated_run, models, problem
 from tests.oracles import federated as oracles
+from tests.pairwise import each_once
 
 ADAPTIVE = {"server_rate": 0.1, "b1": 0.8, "tau": 0.01}
 CASES = {
@@ -70,17 +71,8 @@ def test_every_algorithm_has_a_case():
     assert {name for name, *_ in CASES.values()} == synchronous
 
 
-def layouts():
-    """Each algorithm on 1, 2 and 8 devices; its further cases with one worker a device."""
-    seen = set()
-    for case, (name, *_) in CASES.items():
-        for devices in (8,) if name in seen else (1, 2, 8):
-            yield pytest.param(case, devices, id=f"{case}, {devices} devices")
-        seen.add(name)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(("case", "devices"), [*layouts()])
+@pytest.mark.parametrize(("case", "devices"), each_once(CASES, (1, 2, 8)))
 def test_oracle(case, devices):
     """Eight workers on 1, 2 or 8 devices, in float64; client 4 drops out."""
     name, hyper, options = CASES[case]

@@ -15,29 +15,32 @@ from jaxdist.traffic import Traffic
 from tests.layouts import LAYOUTS, NUM_WORKERS, Layout
 from tests.oracles import gossip as oracles
 from tests.oracles.rules import run
+from tests.pairwise import FULL
 from tests.rules.test_rules import LR, STEPS, flat, problem
 from tests.rules.test_rules import cases as central_cases
 
-SETUPS = [(num, layout) for layout, num in NUM_WORKERS.items()]
-SETUPS += [(16, "own vmap"), (16, "8 devices x 2")]
-SETUPS += [(num, layout) for num in (2, 3, 5) for layout in ("own vmap", f"{num} devices x 1")]
-FEW = [(16, "8 devices x 2"), (8, "(4 x fsdp 2) x 2")]
-QUICK = [(8, "8 devices x 1"), (8, "own vmap")]
-# Of every way to communicate a case in all layouts; the others of IN_TURN in each layout that is a
-# third of them, so that each meets one of several devices and one with fewer or more workers. A
-# rule does not know its layout: `collectives` does, of which all these call the same, and what is
-# still left differs in what it does with what has arrived. Under a vmap of one's own all cases are
-# tried with 8 workers, 2, and one of the odd numbers.
-IN_ALL_LAYOUTS = ("dpsgd, cta", "sgp, int8", "al_dsgd, released", "choco, neighbour")
-IN_TURN = (
-    "gossip_pga",
-    "matcha",
-    "one_peer_exponential",
-    "ad_psgd",
-    "noloco",
-    "al_dsgd, budget",
-    "choco",
-)
+QUICK = (8, "own vmap")  # runs every case
+# The cases of each other number of workers and layout; TESTS_FULL=1 runs all cases in all of them.
+# Every rule runs on several devices. Compressors run on split workers, where each device compresses
+# its own part. Rules that derive their graphs from the number of workers run with 2, 16 and an odd
+# number. tests/test_collectives.py checks every collective in every layout.
+SETUPS = {
+    QUICK: (),
+    (8, "1 device x 8"): ("dpsgd, two graphs", "al_dsgd, zero"),
+    (8, "8 devices x 1"): ("matcha", "al_dsgd, released"),
+    (8, "4 devices x 2"): ("sgp, unbalanced", "gossip_pga, cta"),
+    (4, "(4 x fsdp 2) x 1"): ("sgp, int8", "choco, neighbour"),
+    (8, "(4 x fsdp 2) x 2"): ("dpsgd, int8", "choco"),
+    (8, "own shard_map"): ("dpsgd, cta", "al_dsgd, pulls only"),
+    (16, "8 devices x 2"): ("one_peer_exponential",),
+    (2, "2 devices x 1"): ("noloco", "al_dsgd, leaders now and then", "dpsgd"),
+    (3, "3 devices x 1"): ("ad_psgd", "al_dsgd, budget"),
+    (5, "5 devices x 1"): ("gossip_pga",),
+    (2, "own vmap"): ("one_peer_exponential", "ad_psgd", "sgp", "matcha", "choco"),
+    (3, "own vmap"): ("noloco", "sgp", "choco, neighbour"),
+    (5, "own vmap"): ("one_peer_exponential", "al_dsgd"),
+    (16, "own vmap"): ("ad_psgd", "noloco", "sgp"),
+}
 SHAPES = {"kernel": (3, 4), "scale": ()}  # two leaves, as each costs time to compile
 SEEDS = {2: 0, 3: 5, 4: 4, 5: 1, 8: 8, 16: 29}  # of the graphs, such that int8 has no close calls
 PULLS = {"leader_pull": 0.1, "degree_pull": 0.05}
@@ -269,14 +272,7 @@ def layout_of(num, name):
 
 
 def names(num, layout):
-    if (num, layout) in FEW:
-        return IN_ALL_LAYOUTS
-    if layout == "own vmap":
-        if num == 16:
-            return IN_ALL_LAYOUTS + IN_TURN
-        return tuple(cases(num)) if num % 2 == 0 else tuple(cases(num))[num == 5 :: 2]
-    turn = [setup for setup in SETUPS if setup[1] != "own vmap"].index((num, layout))
-    return IN_ALL_LAYOUTS + IN_TURN[turn % 3 :: 3]
+    return tuple(cases(num)) if FULL or (num, layout) == QUICK else SETUPS[num, layout]
 
 
 @functools.cache
@@ -324,7 +320,7 @@ def expected(num, name, split):
 @pytest.mark.parametrize(
     ("num", "layout", "name"),
     [
-        pytest.param(*setup, name, marks=[pytest.mark.slow] * (setup not in QUICK))
+        pytest.param(*setup, name, marks=[pytest.mark.slow] * (setup != QUICK))
         for setup in SETUPS
         for name in names(*setup)
     ],
@@ -486,3 +482,8 @@ def test_golden_push_sum():
 def test_every_rule_has_a_case():
     found = [rule for table in (central_cases(8), cases(8)) for rule, *_ in table.values()]
     assert set(found) == set(rules.RULES)
+
+
+def test_every_layout_and_case_is_in_the_table():
+    assert {(num, layout) for layout, num in NUM_WORKERS.items()} <= SETUPS.keys()
+    assert {name for listed in SETUPS.values() for name in listed} == cases(8).keys()

@@ -13,7 +13,7 @@ from jaxdist import rules
 from tests.layouts import LAYOUTS, NUM_WORKERS
 from tests.oracles import delayed as delayed_oracles
 from tests.oracles import rules as oracles
-from tests.pairwise import FULL
+from tests.pairwise import share
 
 STEPS, LR = 20, 0.1
 HALVES = {8: [[0, 1, 2, 3], [4, 5, 6, 7]], 4: [[0, 1], [2, 3]]}
@@ -102,22 +102,10 @@ def cases(num):
     }
 
 
-# These options of rules change what a worker does by itself, or what it sends: nothing of what the
-# layouts differ in. So they meet all workers on one device, and one other layout each, in turn.
-IN_TURN = (
-    "local_sgd, period 1",
-    "easgd, alpha",
-    "mgrawa, l2",
-    "mgrawa, probe",
-    "lgrawa, probe",
-    "lgrawa, layer_axis",
-    "streaming_diloco, torchft, labels",
-    "streaming_diloco, layers",
-    "lasgd, at once",
-    "lasgd, mix",
-    "lasgd, delays, mix",
-    "decoupled, tokens and outer",
-)
+# Every case runs with all workers on one device, and in one other layout, in turn. This one, whose
+# groups cut across devices, runs in all. tests/test_collectives.py checks every collective in every
+# layout.
+IN_ALL_LAYOUTS = "lsgd, uneven groups"
 SHAPES = {"a": (5,), "b": {"kernel": (3, 4), "scale": ()}}
 
 
@@ -142,10 +130,10 @@ QUICK = ("1 device x 8",)
 
 def names(layout):
     first, *others = LAYOUTS
-    if layout == first or FULL:
+    if layout == first:
         return list(cases(8))
-    skipped = {name for i, name in enumerate(IN_TURN) if others[i % len(others)] != layout}
-    return [name for name in cases(8) if name not in skipped]
+    rest = [name for name in cases(8) if name != IN_ALL_LAYOUTS]
+    return [IN_ALL_LAYOUTS, *share(rest, others.index(layout), of=len(others))]
 
 
 @functools.cache
@@ -197,7 +185,6 @@ def test_rule_matches_its_oracle(layout, name):
     num = NUM_WORKERS[layout]
     rule, *hypers = cases(num)[name]
     x0, targets, probes, curvature = problem(num)
-    assert {*IN_TURN} < {*cases(num)}
     oracle = getattr(oracles, rule, None) or getattr(delayed_oracles, rule, None)
     assert oracle or rule == "average_gradients"
     want = oracles.run(
