@@ -1,12 +1,13 @@
 """Atomic file writes: the old file stays in place until the new one is complete."""
 
-import contextlib
-import errno
 import io
 import os
-import stat
 from pathlib import Path
 from typing import Any
+
+from jaxdist import storage
+from jaxdist.storage import naming as naming
+from jaxdist.storage import replaceable as replaceable
 
 
 def write_atomically(path: str | os.PathLike[str], content: str | bytes) -> None:
@@ -15,13 +16,13 @@ def write_atomically(path: str | os.PathLike[str], content: str | bytes) -> None
     Only a regular file is ever replaced. A link to one stays, and what it leads to is replaced.
 
     Args:
-        path: the file; its folder is created if it is missing.
+        path: the file or a `gs://` address; its folder is created if it is missing.
         content: the whole of it; text is written in UTF-8.
 
     Raises:
         OSError: if it cannot be written, with its name, or is a folder, a device, a pipe or a
             socket; what was there stays.
-        ValueError: if the path is empty, or an address such as `gs://bucket/file`.
+        ValueError: if the path is empty, or an address that `storage.path` refuses.
 
     Example:
         >>> import pathlib, tempfile
@@ -31,44 +32,7 @@ def write_atomically(path: str | os.PathLike[str], content: str | bytes) -> None
         ...     path.read_text()
         'new'
     """
-    from jaxdist.checks import local_path  # imports JAX, which a command's --help need not wait for
-
-    path = local_path("path", os.fspath(path))
-    try:
-        target = replaceable(path)
-        target.parent.mkdir(parents=True, exist_ok=True)
-        temporary = target.with_name(f".{target.name}.tmp")
-        try:
-            temporary.unlink(missing_ok=True)  # of a writer that was killed
-            with temporary.open("xb") as file:
-                file.write(content.encode() if isinstance(content, str) else content)
-                file.flush()
-                os.fsync(file.fileno())  # a disk that is full may report it only now
-            os.replace(temporary, target)
-        except OSError:
-            with contextlib.suppress(OSError):
-                temporary.unlink()
-            raise
-    except OSError as error:
-        raise naming(path, error) from None
-
-
-def replaceable(path: Path) -> Path:
-    """The regular file, there or not yet, that a path leads to.
-
-    Raises:
-        OSError: if it leads to something else.
-    """
-    target = Path(os.path.realpath(path))
-    try:
-        mode = target.stat().st_mode
-    except FileNotFoundError:
-        return target
-    if stat.S_ISDIR(mode):
-        raise OSError(errno.EISDIR, "is a folder; only files are replaced", str(path))
-    if not stat.S_ISREG(mode):
-        raise OSError(errno.EINVAL, "is no regular file; only those are replaced", str(path))
-    return target
+    storage.write(storage.path("path", os.fspath(path)), content)
 
 
 def write_figure(path: str | os.PathLike[str], figure: Any) -> None:
@@ -82,16 +46,6 @@ def write_figure(path: str | os.PathLike[str], figure: Any) -> None:
         OSError: as from `write_atomically`.
         ValueError: if matplotlib knows no such format.
     """
-    write_atomically(path, rendered(figure, Path(path).suffix))
-
-
-def rendered(figure: Any, suffix: str) -> bytes:
-    """A matplotlib figure as the content of a file with this suffix; PNG without one."""
-    drawn = io.BytesIO()
+    drawn, suffix = io.BytesIO(), Path(path).suffix
     figure.savefig(drawn, dpi=max(120, figure.dpi), format=suffix.removeprefix(".") or "png")
-    return drawn.getvalue()
-
-
-def naming(path: Path, error: OSError) -> OSError:
-    """The same error, of the file that was to be written."""
-    return OSError(error.errno, error.strerror, str(path))
+    write_atomically(path, drawn.getvalue())

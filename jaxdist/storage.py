@@ -14,12 +14,11 @@ import importlib.util
 import os
 import re
 import shutil
+import stat
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias, cast
-
-from jaxdist.files import rendered, write_atomically
 
 Location: TypeAlias = Path
 """A local path, or an `etils.epath.Path` in a bucket, which has the same common methods.
@@ -32,7 +31,7 @@ RETRIES = {"max_retries": 6, "initial_delay": "0.5s", "max_delay": "8s"}
 """How TensorStore repeats a request of this module after a transient failure."""
 
 CHUNK = 64 * 2**20
-"""The bytes that `cached` downloads at a time."""
+"""The bytes that `cached` downloads at a time, and the most that `writing` uploads at once."""
 
 _SCHEME = "gs://"
 _CLIENTS = ("tensorstore", "etils", "gcsfs", "google.cloud.storage")
@@ -66,6 +65,7 @@ def path(name: str, address: Any) -> Location:
         'runs/a'
     """
     from jaxdist.checks import local_path  # imports JAX, which a command's --help need not wait for
+    from jaxdist.names import install
 
     text = str(address)
     if not is_remote(text):
@@ -81,9 +81,7 @@ def path(name: str, address: Any) -> Location:
     if ".." in key.split("/") or re.search(r"[#?*\[\]]", key):
         raise ValueError(f"{name}={text!r}: a path in a bucket must not contain .. # ? * [ or ]")
     if missing := _missing_clients():
-        raise ValueError(
-            f"{name}={text!r} needs {' and '.join(missing)}: pip install 'jaxdist[gcs]'"
-        )
+        raise ValueError(f"{name}={text!r} needs {' and '.join(missing)}: {install('gcs')}")
     return located(text)
 
 
@@ -195,16 +193,73 @@ def write(file: str | Location, content: str | bytes) -> None:
         OSError: if it cannot be written; the old content stays.
     """
     if not is_remote(file):
-        write_atomically(file, content)
+        with writing(file) as temporary:
+            temporary.write_bytes(content.encode() if isinstance(content, str) else content)
         return
     store, key = _open(file)
     with _naming(file):
         store.write(key, content).result()
 
 
-def write_figure(file: str | Location, figure: Any) -> None:
-    """Writes a matplotlib figure as `write` does, in the format that the file's suffix names."""
-    write(file, rendered(figure, located(file).suffix))
+@contextlib.contextmanager
+def writing(file: str | Location) -> Iterator[Path]:
+    """Yields an empty local file, which replaces `file` atomically if the context succeeds.
+
+    It is for content that is too large to hold in memory. Locally only a regular file is ever
+    replaced; a link to one stays, and its target is replaced.
+
+    Raises:
+        OSError: if it cannot be written, with the name of `file`; the old content stays.
+    """
+    if is_remote(file):
+        with tempfile.TemporaryDirectory(prefix="jaxdist_") as scratch:
+            temporary = Path(scratch) / "upload"
+            temporary.touch()
+            yield temporary
+            _upload(temporary, file)
+        return
+    try:
+        target = replaceable(Path(file))
+        target.parent.mkdir(parents=True, exist_ok=True)
+        temporary = target.with_name(f".{target.name}.tmp")
+        temporary.unlink(missing_ok=True)  # of a writer that was killed
+        temporary.touch(exist_ok=False)
+    except OSError as error:
+        raise naming(file, error) from None
+    try:
+        yield temporary
+        with temporary.open("rb+") as written:
+            os.fsync(written.fileno())  # a disk that is full may report it only now
+        os.replace(temporary, target)
+    except BaseException as error:
+        with contextlib.suppress(OSError):
+            temporary.unlink()
+        if isinstance(error, OSError) and error.errno and error.filename in (None, str(temporary)):
+            raise naming(file, error) from None
+        raise
+
+
+def replaceable(path: Path) -> Path:
+    """The regular file, there or not yet, that a path leads to.
+
+    Raises:
+        OSError: if it leads to something else.
+    """
+    target = Path(os.path.realpath(path))
+    try:
+        mode = target.stat().st_mode
+    except FileNotFoundError:
+        return target
+    if stat.S_ISDIR(mode):
+        raise OSError(errno.EISDIR, "is a folder; only files are replaced", str(path))
+    if not stat.S_ISREG(mode):
+        raise OSError(errno.EINVAL, "is no regular file; only those are replaced", str(path))
+    return target
+
+
+def naming(path: str | Location, error: OSError) -> OSError:
+    """The same error, of the file that was to be written."""
+    return OSError(error.errno, error.strerror, str(path))
 
 
 def remove(file: str | Location) -> None:
@@ -304,6 +359,18 @@ def cached(source: str | Location) -> Path:
     return entry / source.name
 
 
+def _upload(source: Path, file: str | Location) -> None:
+    if source.stat().st_size <= CHUNK:
+        write(file, source.read_bytes())
+        return
+    import fsspec
+
+    try:  # TensorStore takes a value only whole; a resumable upload appears when it is complete
+        fsspec.filesystem("gcs").put_file(str(source), str(located(file)))
+    except Exception as error:
+        raise OSError(*cause(error), str(file)) from None
+
+
 def _download(file: Location, version: bytes, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     length = size(file)
@@ -378,7 +445,7 @@ def _naming(file: str | Location) -> Iterator[None]:
 
 
 def cause(error: BaseException) -> tuple[int, str]:
-    """The error number and a short reason for an error of TensorStore."""
+    """The error number and a short reason for an error of TensorStore or gcsfs."""
     text = str(error)
     if number := re.search(r"os_error_code='(\d+)'", text):
         return int(number[1]), os.strerror(int(number[1]))

@@ -6,6 +6,7 @@ import gc
 import json
 import logging
 import re
+import shutil
 import sys
 import time
 import zlib
@@ -18,7 +19,7 @@ import jax
 import jax.numpy as jnp
 
 from jaxdist import formats, storage
-from jaxdist.training import migration
+from jaxdist.training import migration, multihost
 from jaxdist.training.faults import LostProcessError
 from jaxdist.training.resize import make_resize, with_workers
 from jaxdist.training.run import Run
@@ -34,7 +35,7 @@ COMMITTED = "commit_success.txt"
 MAY_CHANGE = (
     *("steps", "epochs", "eval_every", "log_every", "checkpoint_every", "tensorboard"),
     *("wandb", "local", "mesh.fsdp", "mesh.tensor", "until", "read_ahead", "read_processes"),
-    *("checkpoint_seconds", "federated.store", "federated.delta"),
+    *("checkpoint_seconds", "federated.store", "federated.delta", "eval_models", "eval_examples"),
     *(f"teacher.{name}" for name in ("coordinator", "teachers", "secret", "patience", "lease")),
     *("teacher.in_flight", "teacher.most"),
 )
@@ -56,7 +57,7 @@ _LOST = re.compile(r"^(DATA_LOSS|OUT_OF_RANGE|NOT_FOUND)|ZSTD_decompress|Truncat
 log = logging.getLogger(__name__)
 
 
-class _DamagedError(ValueError):
+class DamagedError(ValueError):
     """A checkpoint fails one of its own checks."""
 
 
@@ -86,7 +87,9 @@ class Checkpoints:
     """
 
     def __init__(self, directory: str | Path, run: Run, *, clean: bool = False):
-        self._directory, self._run, self._clean = storage.absolute(directory), run, clean
+        self._directory, self._run = storage.absolute(directory), run
+        if clean and multihost.is_main():
+            _remove_incomplete(self._directory)
         self._saves = Saves(self._directory, self.latest, self._make_manager)
         self._retention = _Retention()
 
@@ -126,18 +129,18 @@ class Checkpoints:
                 another configuration. Nothing on disk is changed.
         """
         step, run = self._some(step), self._run
-        version, note = self._note(step)
+        version, note = read_note(self._directory, step)
         check_same(note["config"], run, f"checkpoint {self._directory / str(step)}")
         saved = note["workers"]
         template = abstract(run) if saved == run.workers.num else with_workers(run, saved)
         stored = migration.stored_state(template) if version == 1 else template
         if version == 1 and run.resumed is None:
-            _warn_of_changed_defaults(run, self._directory / str(step))
-        with self._readable(step, "state"):
+            warn_of_changed_defaults(run, self._directory / str(step))
+        with readable(self._directory, step, "state"):
             items = _orbax().args.Composite(state=_orbax().args.StandardRestore(_items(stored)))
             state = TrainState(**self._manager.restore(step, args=items)["state"])
             if _digest(state) != note["digest"]:
-                raise _DamagedError("its numbers are not the ones that were saved")
+                raise DamagedError("its numbers are not the ones that were saved")
         if version == 1:
             state = migration.current_state(state, template)
         return state if saved == run.workers.num else make_resize(run, saved)(state)
@@ -148,23 +151,7 @@ class Checkpoints:
         Raises:
             ValueError: if it is damaged, or was written by a newer jaxdist.
         """
-        return self._note(self._some(step))[1]
-
-    def _note(self, step: int) -> tuple[int, dict[str, Any]]:
-        """A checkpoint's format version, and its note in the current format."""
-        args = _orbax().args
-        with self._readable(step, "note"):
-            items = args.Composite(note=args.JsonRestore())
-            note = self._manager.restore(step, args=items)["note"]
-            formats.opened("checkpoint", note, f"checkpoint {self._directory / str(step)}")
-            if not isinstance(note, dict) or note.pop("checksum", None) != checksum(note):
-                raise _DamagedError("its note is not the one that was saved")
-            version = note.get(formats.KEY, 1 if "told" in note else 2)
-            if version == 1:
-                note |= {"log": note["told"], "config": migration.pinned(note["config"])}
-            if odd := [key for key, kind in _NOTE.items() if not isinstance(note.get(key), kind)]:
-                raise ValueError(f"its note has no valid {', '.join(odd)}")
-        return version, {key: note[key] for key in _NOTE}
+        return read_note(self._directory, self._some(step))[1]
 
     def save(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
         """Starts to save; returns as soon as the state's memory may be reused.
@@ -186,8 +173,10 @@ class Checkpoints:
         }
         note = formats.stamped("checkpoint", note)
         note["checksum"] = checksum(note)
-        items = args.Composite(state=args.StandardSave(_items(state)), note=args.JsonSave(note))
-        self._saves.start(step, items)
+        items = _items(state)
+        chunks = _orbax().SaveArgs(chunk_byte_size=_chunk_bytes(state, self._run.workers.num))
+        stored = args.StandardSave(items, save_args=jax.tree.map(lambda _: chunks, items))
+        self._saves.start(step, args.Composite(state=stored, note=args.JsonSave(note)))
 
     def save_interim(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
         """As `save`, but the next save replaces it, and it displaces no other checkpoint."""
@@ -226,45 +215,65 @@ class Checkpoints:
         ocp = _orbax()
         options = ocp.CheckpointManagerOptions(
             preservation_policy=self._retention,
-            cleanup_tmp_directories=self._clean,
+            create=not storage.is_remote(self._directory),  # gcsfs would create a missing bucket
+            atomicity_options=ocp.options.AtomicityOptions(ocp.options.AtomicityMode.COMMIT_FILE),
             async_options=ocp.AsyncOptions(barrier_sync_fn=barrier),
         )
         return ocp.CheckpointManager(self._directory, options=options)
 
-    @contextlib.contextmanager
-    def _readable(self, step: int, item: str) -> Iterator[None]:
-        """Turns whatever goes wrong in reading into one error that names the checkpoint."""
-        try:
-            with _quiet():
-                yield
-        except formats.NewerFormatError:
-            raise
-        except Exception as error:
-            folder = self._directory / str(step)
-            earlier = [s for s in steps_in(self._directory) if s < step]
-            instead = f"resume from step {earlier[-1]}" if earlier else "restart from step 0"
-            advice = (
-                f"It is damaged: move it out of {self._directory.name}/ to {instead}"
-                if _is_damage(error, folder / item)
-                else "It may be intact, so keep it: check that its files are readable, and that "
-                "the model, optimizer and rule are the ones that saved it. A copy of the workdir "
-                f"without it would {instead}"
-            )
-            reason = next(iter(str(error).splitlines()), type(error).__name__)
-            raise ValueError(
-                f"checkpoint {folder} cannot be restored ({reason[:120]}). Nothing was changed. "
-                f"{advice}"
-            ) from None
+
+def read_note(directory: storage.Location, step: int) -> tuple[int, dict[str, Any]]:
+    """A checkpoint's format version, and its note in the current format."""
+    with readable(directory, step, "note"):
+        note = json.loads(storage.read(directory / str(step) / "note" / "metadata").decode())
+        formats.opened("checkpoint", note, f"checkpoint {directory / str(step)}")
+        if not isinstance(note, dict) or note.pop("checksum", None) != checksum(note):
+            raise DamagedError("its note is not the one that was saved")
+        version = note.get(formats.KEY, 1 if "told" in note else 2)
+        if version == 1:
+            note |= {"log": note["told"], "config": migration.pinned(note["config"])}
+        if odd := [key for key, kind in _NOTE.items() if not isinstance(note.get(key), kind)]:
+            raise ValueError(f"its note has no valid {', '.join(odd)}")
+    return version, {key: note[key] for key in _NOTE}
+
+
+@contextlib.contextmanager
+def readable(directory: storage.Location, step: int, item: str) -> Iterator[None]:
+    """Turns whatever goes wrong in reading into one error that names the checkpoint."""
+    try:
+        with _quiet():
+            yield
+    except formats.NewerFormatError:
+        raise
+    except Exception as error:
+        folder = directory / str(step)
+        earlier = [s for s in steps_in(directory) if s < step]
+        instead = f"resume from step {earlier[-1]}" if earlier else "restart from step 0"
+        advice = (
+            f"It is damaged: move it out of {directory.name}/ to {instead}"
+            if _is_damage(error, folder / item)
+            else "It may be intact, so keep it: check that its files are readable, and that "
+            "the model, optimizer and rule are the ones that saved it. A copy of the workdir "
+            f"without it would {instead}"
+        )
+        reason = next(iter(str(error).splitlines()), type(error).__name__)
+        raise ValueError(
+            f"checkpoint {folder} cannot be restored ({reason[:120]}). Nothing was changed. "
+            f"{advice}"
+        ) from None
 
 
 def _is_damage(error: BaseException | None, item: Path) -> bool:
     """Whether a failure to read `item` proves damage, rather than a mismatch or an I/O problem."""
     try:
-        item.stat()
+        if not storage.is_remote(item):
+            item.stat()
+        elif not storage.files(item):
+            return True
     except OSError as missing:
         return isinstance(missing, FileNotFoundError)
     while error is not None:
-        if isinstance(error, _DamagedError | json.JSONDecodeError | UnicodeDecodeError):
+        if isinstance(error, DamagedError | json.JSONDecodeError | UnicodeDecodeError):
             return True
         if _LOST.search(str(error)):
             return True
@@ -272,7 +281,7 @@ def _is_damage(error: BaseException | None, item: Path) -> bool:
     return False
 
 
-def _warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
+def warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
     """A run that was assembled in Python cannot be rebuilt with the defaults of 0.1.0."""
     if options := migration.options_to_pass(run.rule, abstract(run).params):
         log.warning(
@@ -300,8 +309,32 @@ def _folders(directory: storage.Location) -> dict[str, bool]:
         return {name: f"{name}/{COMMITTED}" in files for name in names if name.isdecimal()}
     with contextlib.suppress(FileNotFoundError):
         folders = [each for each in directory.iterdir() if each.name.isdecimal()]
-        return {folder.name: (folder / COMMITTED).exists() for folder in folders}
+        return {folder.name: _is_committed(folder) for folder in folders}
     return {}
+
+
+def _is_committed(folder: Path) -> bool:
+    """Raises if it cannot be told, as an unreadable checkpoint must not be taken for incomplete."""
+    try:
+        (folder / COMMITTED).stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def _remove_incomplete(directory: storage.Location) -> None:
+    """Removes what interrupted saves have left, and nothing else that is in the directory."""
+    left = [directory / name for name, complete in _folders(directory).items() if not complete]
+    if not storage.is_remote(directory):
+        left += directory.glob("*.orbax-checkpoint-tmp*")  # left by jaxdist 0.1.0 and 0.2.0
+        left = [folder for folder in left if folder.is_dir() and not folder.is_symlink()]
+    for folder in left:
+        log.warning("removing %s, whose save was interrupted", folder)
+        if storage.is_remote(folder):
+            for name in storage.files(folder):
+                storage.remove(folder / name)
+        else:
+            shutil.rmtree(folder)
 
 
 def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
@@ -379,6 +412,12 @@ def _items(state: TrainState) -> dict[str, Any]:
     return (
         items if jax.tree.leaves(state.extra) else {n: x for n, x in items.items() if n != "extra"}
     )
+
+
+def _chunk_bytes(state: TrainState, workers: int) -> int:
+    """The size of stored chunks: a small part of one model, so that one can be read alone."""
+    model = sum(x.nbytes for x in jax.tree.leaves(state.params)) // workers
+    return min(max(model // 16, 2**20), 2**26)
 
 
 def programs(run: Run) -> dict[str, jax.stages.Lowered]:

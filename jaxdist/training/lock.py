@@ -5,6 +5,7 @@ import json
 import logging
 import os
 import platform
+import secrets
 import tempfile
 import threading
 import time
@@ -12,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
-from jaxdist import formats
+from jaxdist import formats, storage
 from jaxdist.files import replaceable
 
 LOCK = "lock.json"
@@ -71,7 +72,7 @@ class Lock:
             ValueError: if this run did not touch it for so long that another took it over.
         """
         if self._lost:
-            raise ValueError(f"{self._path} is of another run now: this one was silent too long")
+            raise _overtaken(self._path)
 
     def _create(self) -> bool:
         """Makes the file, unless there is one."""
@@ -91,10 +92,10 @@ class Lock:
             with self._path.open("r+") as file, _alone(file):
                 if not os.fstat(file.fileno()).st_nlink:
                     return False  # it was given back meanwhile
-                owner = self._read(file)
+                owner = _owner(file.read(), self._path)
                 if not _is_dead(owner):
                     self._wait_for_silence(owner, os.fstat(file.fileno()).st_mtime)
-                log.warning("%s has ended: its lock of the workdir is taken over", _named(owner))
+                _warn_of_takeover(owner)
                 file.seek(0)
                 file.truncate()
                 file.write(self._own)
@@ -113,29 +114,13 @@ class Lock:
         warned, alive = False, _is_alive(owner)
         while not alive and (left := deadline - time.monotonic()) > 0:
             if not warned:
-                log.warning(
-                    "%s has this workdir: waiting %.0f s whether it lives (if you know that "
-                    "it has ended, moving %s aside saves the wait)",
-                    *(_named(owner), left, self._path),
-                )
+                _warn_of_waiting(owner, left, self._path)
                 warned = True
             time.sleep(min(1.0, left))
             with self._path.open() as again:  # a file that is opened anew is not a cached one
                 alive = os.fstat(again.fileno()).st_mtime != touched
         if alive:
-            raise ValueError(
-                f"workdir {str(self._path.parent)!r} is in use by {_named(owner)}. Nothing was "
-                f"changed; use another workdir, or end that run first"
-            )
-
-    def _read(self, file: IO[str]) -> dict[str, Any]:
-        """Who has the lock; nobody is named by an empty file, which is just being written."""
-        text = file.read()
-        with contextlib.suppress(json.JSONDecodeError):
-            owner = formats.opened("lock", json.loads(text or "{}"), self._path)
-            if isinstance(owner, dict) and (not text or owner.keys() == _this_process().keys()):
-                return owner
-        raise ValueError(f"{self._path} is not what a run writes; nothing was changed")
+            raise _in_use(owner, self._path)
 
     def _beat(self) -> None:
         while not self._ended.wait(BEAT):
@@ -144,6 +129,146 @@ class Lock:
                     self._lost = True
                     return
                 os.utime(self._path)
+
+
+class Lease:
+    """A `Lock` for a bucket, which has no file locks and no modification time to touch.
+
+    Every change of `lock.json` is a conditional write, so of several runs that create it or take it
+    over, exactly one succeeds. The holder rewrites it every `BEAT` seconds. Another run takes it
+    over once it has seen no change for `SILENCE` seconds, or at once if the holder was a process of
+    the same host that has ended. No clocks are compared between hosts.
+
+    Args:
+        workdir: the run's folder, in a bucket that exists.
+
+    Raises:
+        ValueError: if another run holds the lease, or the file is not a lock.
+        OSError: if the bucket cannot be read or written.
+    """
+
+    def __init__(self, workdir: storage.Location):
+        self._path = workdir / LOCK
+        self._own = formats.stamped("lock", _this_process()) | {"lease": secrets.token_hex(8)}
+        self._ended, self._renewing = threading.Event(), threading.Lock()
+        self._version, self._renewed, self._renewals = b"", 0.0, 0
+        self._lost = False
+
+    def __enter__(self) -> "Lease":
+        while True:
+            found = storage.read_versioned(self._path)
+            if found.content is not None and not self._outlasts(found):
+                continue
+            self._version = found.version
+            if self._write():
+                break
+        self._beats = threading.Thread(target=self._beat, name="jaxdist_lease", daemon=True)
+        self._beats.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        self._beats.join()
+        with contextlib.suppress(OSError):
+            if not self._lost and self._is_own():
+                storage.write_if(self._path, None, self._version)
+
+    def check(self) -> None:
+        """Checks that the lease is still this run's; renews it first if it may have expired.
+
+        Raises:
+            ValueError: if another run has taken it over.
+            OSError: if it may have expired and cannot be renewed.
+        """
+        if time.monotonic() - self._renewed > SILENCE - BEAT:
+            self._renew()
+        if self._lost:
+            raise _overtaken(self._path)
+
+    def _outlasts(self, found: storage.Versioned) -> bool:
+        """Waits until another run's lease has expired; False if it is released meanwhile.
+
+        Raises:
+            ValueError: if its holder is alive.
+        """
+        owner = _owner((found.content or b"").decode(errors="replace"), self._path)
+        if _is_alive(owner):
+            raise _in_use(owner, self._path)
+        if not _is_dead(owner):
+            deadline = time.monotonic() + SILENCE
+            warned = False
+            while (left := deadline - time.monotonic()) > 0:
+                if not warned and left < SILENCE - 1.5 * BEAT:  # a living run is refused by now
+                    _warn_of_waiting(owner, left, self._path)
+                    warned = True
+                time.sleep(min(1.0, left))
+                now = storage.read_versioned(self._path)
+                if now.content is None:
+                    return False
+                if now.version != found.version:
+                    raise _in_use(
+                        _owner(now.content.decode(errors="replace"), self._path), self._path
+                    )
+        _warn_of_takeover(owner)
+        return True
+
+    def _write(self) -> bool:
+        """Writes the file if nobody else has changed it since `_version`."""
+        began = time.monotonic()
+        self._renewals += 1
+        content = json.dumps(self._own | {"renewals": self._renewals}).encode()
+        if (version := storage.write_if(self._path, content, self._version)) is None:
+            return self._is_own() and self._write()  # an earlier write's reply was lost
+        self._version, self._renewed = version, began
+        return True
+
+    def _is_own(self) -> bool:
+        """Whether the file is this run's, in which case its version is adopted."""
+        found = storage.read_versioned(self._path)
+        if own := self._own["lease"].encode() in (found.content or b""):
+            self._version = found.version
+        return own
+
+    def _renew(self) -> None:
+        with self._renewing:
+            self._lost = self._lost or not self._write()
+
+    def _beat(self) -> None:
+        while not self._ended.wait(BEAT) and not self._lost:
+            with contextlib.suppress(OSError):  # `check` reports an outage that lasts
+                self._renew()
+
+
+def _owner(text: str, path: Path) -> dict[str, Any]:
+    """Who has the lock; nobody is named by an empty file, which is just being written."""
+    with contextlib.suppress(json.JSONDecodeError):
+        owner = formats.opened("lock", json.loads(text or "{}"), path)
+        if isinstance(owner, dict) and (not text or owner.keys() >= _this_process().keys()):
+            return owner
+    raise ValueError(f"{path} is not what a run writes; nothing was changed")
+
+
+def _in_use(owner: dict[str, Any], path: Path) -> ValueError:
+    return ValueError(
+        f"workdir {str(path.parent)!r} is in use by {_named(owner)}. Nothing was changed; use "
+        f"another workdir, or end that run first"
+    )
+
+
+def _overtaken(path: Path) -> ValueError:
+    return ValueError(f"{path} is of another run now: this one was silent too long")
+
+
+def _warn_of_waiting(owner: dict[str, Any], seconds: float, path: Path) -> None:
+    log.warning(
+        "%s has this workdir: waiting %.0f s whether it lives (if you know that it has ended, "
+        "moving %s aside saves the wait)",
+        *(_named(owner), seconds, path),
+    )
+
+
+def _warn_of_takeover(owner: dict[str, Any]) -> None:
+    log.warning("%s has ended: its lock of the workdir is taken over", _named(owner))
 
 
 def _this_process() -> dict[str, Any]:

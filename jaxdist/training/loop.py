@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from jaxdist import formats
+from jaxdist import formats, storage
 from jaxdist.training import multihost, plots, rates, record, statistics, targets
 from jaxdist.training.advance import make_advance
 from jaxdist.training.autosave import Autosave, longest_interval
@@ -20,7 +20,9 @@ from jaxdist.training.faults import Interrupt, PreemptedError, StopSignal, namin
 from jaxdist.training.feed import Advance, Feed, Settling
 from jaxdist.training.log import RunLog
 from jaxdist.training.metrics import write_json
+from jaxdist.training.mirror import Mirror
 from jaxdist.training.profile import Profile
+from jaxdist.training.progress import Show
 from jaxdist.training.progress import progress as console
 from jaxdist.training.resize import make_revive
 from jaxdist.training.run import Run
@@ -46,7 +48,7 @@ def train(
 
     Args:
         run: the run.
-        workdir: its folder; all processes must see the same one.
+        workdir: its folder or `gs://` address; all processes must see the same one.
         progress: whether to show how it goes.
         profile: whether to trace some steps, into `profile/` in the workdir.
         allow_changed_data: whether to resume although the data is not what the run was trained on.
@@ -60,10 +62,10 @@ def train(
         `summary.json`, including that file's version, "jaxdist_format".
 
     Raises:
-        ValueError: if the workdir cannot be written, is in use by another run, holds what a run of
-            another configuration or on other data was trained to or a damaged checkpoint, or if
-            that run is past `run.steps` already; or if the step refuses what it is given, or the
-            run's start does not fit, before a file is written.
+        ValueError: if the workdir cannot be written, is not shared, is in use by another run, holds
+            what a run of another configuration or on other data was trained to or a damaged
+            checkpoint, or if that run is past `run.steps` already; or if the step refuses what it
+            is given, or the run's start does not fit, before a file is written.
         DivergedError: at all processes, if no worker is finite any more. That state is not saved.
         KeyboardInterrupt: after Ctrl-C, at the end of the step that is under way, or while it waits
             for its batch.
@@ -101,7 +103,12 @@ def train(
             show(
                 run.start.describe() if start == 0 else f"goes on from step {start}, not its start"
             )
-        log = RunLog(run, traffic, workdir, start, show, note, stops, lambda: feed.waited)
+        logs, sync = workdir, lambda: None
+        if lock is not None:
+            resumed = record.METRICS, record.WANDB
+            mirror = stack.enter_context(Mirror(workdir, resumed, [record.TENSORBOARD], lock.check))
+            logs, sync = mirror.folder, mirror.sync
+        log = RunLog(run, traffic, logs, start, show, note, stops, lambda: feed.waited)
         stack.callback(log.close)
         advance = startup.watch(advance, show)
         if profile:
@@ -115,7 +122,7 @@ def train(
             if lock is not None:
                 lock.check()
 
-        parts = advance, settle, log, checkpoints, stop, check
+        parts = advance, settle, log, checkpoints, stop, check, sync, show
         loop = _Loop(run, workdir, *parts, stop_if_diverged, state, start)
         with naming_the_lost():
             result = loop.to_the_end(note)
@@ -167,19 +174,22 @@ class _Loop:
 
     Attributes:
         check: raises if the run must end, as after Ctrl-C.
+        sync: makes the logged metrics durable, which precedes each save.
         settle: completes a state before it is saved, see `Settling`.
         state: the state after `done` steps.
         statistics: the BatchNorm statistics that the last evaluation re-estimated, if any.
     """
 
     run: Run
-    workdir: Path
+    workdir: storage.Location
     advance: Advance
     settle: Callable[[TrainState], TrainState]
     log: RunLog
     checkpoints: Checkpoints
     stop: StopSignal
     check: Callable[[], None]
+    sync: Callable[[], None]
+    show: Show
     stop_if_diverged: bool
     state: TrainState
     done: int
@@ -240,7 +250,7 @@ class _Loop:
 
         with self.log.pause():
             keep = self.statistics.update
-            result = self._evaluation(self.state, between=between, reestimated=keep)
+            result = self._evaluation(self.state, between=between, reestimated=keep, show=self.show)
             try:
                 if logged:
                     self.log.evaluation(self.done, result)
@@ -269,6 +279,7 @@ class _Loop:
             with self.log.pause():
                 save = self.checkpoints.save_interim if interim else self.checkpoints.save
                 note = self.log.note(self.done) | {"evaluates": self._evaluates}
+                self.sync()
                 save(self.state, self.done, note)
             self._saved = self.done
         if finite:

@@ -23,10 +23,10 @@ from jaxdist._compat import names as old_names
 from jaxdist.checks import check_integer
 
 PARTING = 20
-"""Seconds for which a process that ends waits for the others."""
+"""Seconds for which a process that ends waits for the others of its machine; JAX's own are 300."""
 
 HEARTBEAT = 20
-"""Seconds after which JAX's runtime takes a silent process for dead."""
+"""Seconds after which a silent process on one machine is taken for dead; JAX's own are 100."""
 
 JOINING = 100
 """Seconds that the processes of one machine wait for each other to join; JAX's own are 300."""
@@ -77,7 +77,12 @@ def initialize() -> None:
         _join(address, int(num), int(index))
         return
     bind = os.environ.get(_BIND) or address
-    of_one_machine = {"coordinator_bind_address": bind, "initialization_timeout": JOINING}
+    of_one_machine = {
+        "coordinator_bind_address": bind,
+        "initialization_timeout": JOINING,
+        "shutdown_timeout_seconds": PARTING,
+        "heartbeat_timeout_seconds": HEARTBEAT,
+    }
     _join(address, int(num), int(index), **of_one_machine)
     if jax.config.values["jax_cpu_collectives_implementation"] == "gloo":
         from jax.extend.backend import register_backend_factory
@@ -125,14 +130,7 @@ def _join(
     flag = "--xla_cpu_collective_timeout_seconds"
     if flag not in (flags := os.environ.get("XLA_FLAGS", "")):  # without it, for ever
         os.environ["XLA_FLAGS"] = f"{flags} {flag}={COLLECTIVE_TIMEOUT}".strip()
-    jax.distributed.initialize(
-        address,
-        num,
-        index,
-        shutdown_timeout_seconds=PARTING,
-        heartbeat_timeout_seconds=HEARTBEAT,
-        **options,
-    )
+    jax.distributed.initialize(address, num, index, **options)
 
 
 def is_main() -> bool:
@@ -166,6 +164,23 @@ def decided_by_main(action: Callable[[], None], within: float) -> None:
         raise ValueError(refusal)
     elif refusal is None:
         raise ValueError(f"process 0 did not say within {within:g} s whether the run may begin")
+
+
+def gathered(text: str, within: float) -> list[str]:
+    """Every process's text, by process index, without compiling; all must call this together.
+
+    Raises:
+        ValueError: if a process has given none after `within` seconds.
+    """
+    store, place = Store("jaxdist/decisions"), next(_DECISIONS)
+    store.set(place, text)
+    texts = []
+    for i in range(jax.process_count()):
+        there = text if i == jax.process_index() else store.get(place, i, within)
+        if there is None:
+            raise ValueError(_late([i], "the start of the run", within))
+        texts.append(there)
+    return texts
 
 
 def of_main(number: int) -> int:

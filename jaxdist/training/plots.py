@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import pictures
+from jaxdist import files, pictures, storage
 from jaxdist.tasks import ACCURACY, Headline
 from jaxdist.training import metrics
 
@@ -39,8 +39,7 @@ def draw(metrics_file: str | Path, folder: str | Path, headline: Headline = ACCU
         The images.
     """
     lines = metrics.read(metrics_file)
-    folder = Path(folder)
-    folder.mkdir(parents=True, exist_ok=True)
+    folder = storage.located(folder)
     plots: dict[str, tuple[int, float, Callable[[Any, Lines], None]]] = {
         f"loss_and_{headline.name}": (2, 2.6, functools.partial(_loss_and_headline, headline)),
         "consensus_distance": (1, 2.6, _consensus_distance),
@@ -52,12 +51,13 @@ def draw(metrics_file: str | Path, folder: str | Path, headline: Headline = ACCU
     drawn = []
     for name, (panels, height, plot) in plots.items():
         drawn.append(folder / f"{name}.png")
-        with pictures.figure(drawn[-1], _WIDTH * panels, height) as figure:
+        with pictures.figure(None, _WIDTH * panels, height) as figure:
             axes = figure.subplots(1, panels)
             plot(axes, lines)
             for panel in np.ravel(axes):
                 panel.set_xlabel("step")
                 panel.margins(x=0.01)
+            files.write_figure(drawn[-1], figure)
     return drawn
 
 
@@ -108,16 +108,24 @@ def _loss_and_headline(headline: Headline, axes: Any, lines: Lines) -> None:
     name, of = ("mean_loss", "of the steps since the last line") if mean else ("loss", "of a step")
     _band(loss, lines, name, f"training, {of},\nmean and range of the workers")
     loss.plot(*series(lines, "test_loss"), **_TEST, label="test, mean of the workers' models")
+    _validation(loss, lines, "validation_loss")
     loss.set_ylabel(f"loss ({headline.loss_unit})" if headline.loss_unit else "loss")
     loss.set_yscale(**pictures.scale([x for line in loss.lines for x in line.get_ydata()]))
     _band(score, lines, headline.workers, "workers alone, mean and range")
     score.plot(*series(lines, headline.test), **_TEST, label="mean of the workers' models")
+    _validation(score, lines, headline.validation)
     if any(headline.center in line for line in lines):
         style = pictures.style(2) | {"marker": "x"}
         score.plot(*series(lines, headline.center), **style, label="the rule's centre")
     score.set_ylabel(headline.title)
     for panel in axes:
         panel.legend()
+
+
+def _validation(axes: Any, lines: Lines, name: str) -> None:
+    if any(name in line for line in lines):
+        style = pictures.style(3) | {"marker": "s"}
+        axes.plot(*series(lines, name), **style, label="validation, mean of the workers' models")
 
 
 def distances(lines: Lines) -> dict[str, str]:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import jax
 
+from jaxdist import storage
 from jaxdist.training.feed import Advance
 from jaxdist.training.progress import Show
 from jaxdist.training.run import Run
@@ -42,7 +43,8 @@ class Profile:
         self._scratch: tempfile.TemporaryDirectory[str] | None = None
         self._done = start
         try:
-            folder.mkdir(parents=True, exist_ok=True)
+            if not storage.is_remote(folder):
+                folder.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise ValueError(f"profile: {str(folder)!r}: {error.strerror}") from None
 
@@ -76,7 +78,8 @@ class Profile:
     def _start(self, done: int) -> None:
         options = jax.profiler.ProfileOptions()
         options.python_tracer_level = 0  # every call of a Python function would slow the steps
-        scratch = tempfile.TemporaryDirectory(prefix="unfinished_", dir=self._folder)
+        beside = None if storage.is_remote(self._folder) else self._folder
+        scratch = tempfile.TemporaryDirectory(prefix="unfinished_", dir=beside)
         try:
             jax.profiler.start_trace(scratch.name, profiler_options=options)
         except RuntimeError:
@@ -92,10 +95,9 @@ class Profile:
             jax.profiler.stop_trace()
             span = f"steps_{self._began + 1}_to_{self._done}"
             target = self._folder / "plugins" / "profile" / span
-            target.mkdir(parents=True, exist_ok=True)
             for ending in ENDINGS:  # after the host's name, which several processes may share
                 (file,) = Path(written).rglob(f"*.{ending}")
-                file.replace(target / f"process_{jax.process_index()}.{ending}")
+                storage.write(target / f"process_{jax.process_index()}.{ending}", file.read_bytes())
         trace = target / f"process_{jax.process_index()}.{ENDINGS[1]}"
         self._show(
             f"profile of {span.replace('_', ' ')}: open {trace} at ui.perfetto.dev, "

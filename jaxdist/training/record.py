@@ -5,6 +5,7 @@ import importlib.metadata
 import json
 import logging
 import platform
+import secrets
 import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -19,9 +20,10 @@ from jaxdist.tasks import ACCURACY, Headline
 from jaxdist.training import data_record, metrics, migration, multihost
 from jaxdist.training.checkpoint import check_same, differences, moved, steps_in
 from jaxdist.training.divergence import DivergedError
-from jaxdist.training.lock import SILENCE, Lock
+from jaxdist.training.lock import SILENCE, Lease, Lock
 from jaxdist.training.metrics import write_json
 from jaxdist.training.run import Run
+from jaxdist.training.sharing import check_shared
 
 CONFIG, METRICS, SUMMARY = "config.json", "metrics.jsonl", "summary.json"
 CHECKPOINTS, PLOTS, TENSORBOARD = "checkpoints", "plots", "tensorboard"
@@ -35,7 +37,7 @@ log = logging.getLogger(__name__)
 @contextlib.contextmanager
 def claimed(
     workdir: str | Path, run: Run, *, allow_changed_data: bool = False
-) -> Iterator[tuple[Path, Lock | None]]:
+) -> Iterator[tuple[Path, Lock | Lease | None]]:
     """Makes sure that the workdir can be written and is of this run alone, until the end of it.
 
     What has neither a checkpoint nor a summary there did not train, and is in nobody's way.
@@ -44,20 +46,21 @@ def claimed(
         Its absolute path and, at the main process, the lock.
 
     Raises:
-        ValueError: at all processes, if it is no local path, cannot be written, another run lives
-            in it, or `check_free` refuses it.
+        ValueError: at all processes, if it is no local path or `gs://` address, cannot be written,
+            is not shared by all processes, is in use by another run, or `check_free` refuses it.
     """
     path = storage.absolute(storage.path("workdir", workdir))
     with contextlib.ExitStack() as stack:
-        lock = None
+        lock: Lock | Lease | None = None
 
         def claim() -> None:
             nonlocal lock
             try:
-                path.mkdir(parents=True, exist_ok=True)
-                with tempfile.TemporaryFile(dir=path):
-                    pass
-                lock = stack.enter_context(Lock(path))
+                _check_writable(path)
+                if storage.is_remote(path):
+                    lock = stack.enter_context(Lease(path))
+                else:
+                    lock = stack.enter_context(Lock(path))
             except OSError as error:
                 why = error.strerror
                 raise ValueError(f"workdir={str(path)!r} cannot be written: {why}") from None
@@ -65,7 +68,19 @@ def claimed(
                 log.warning("%s was trained on other data (%s)", path, "; ".join(changes))
 
         multihost.decided_by_main(claim, within=3 * SILENCE)
+        check_shared(path)
         yield path, lock
+
+
+def _check_writable(path: storage.Location) -> None:
+    if storage.is_remote(path):
+        probe = path / f".writable-{secrets.token_hex(8)}"
+        storage.write(probe, "jaxdist")
+        storage.remove(probe)
+        return
+    path.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryFile(dir=path):
+        pass
 
 
 def check_free(path: str | Path, run: Run, *, allow_changed_data: bool = False) -> list[str]:

@@ -19,6 +19,7 @@ from typing import Any
 
 import jax
 
+from jaxdist import storage
 from jaxdist.training.multihost import Store
 
 BARRIERS = itertools.count()
@@ -189,6 +190,8 @@ def reason(error: BaseException) -> str:
             return link.strerror
         if number := re.search(r"os_error_code='(\d+)'", str(link)):
             return os.strerror(int(number[1]))
+        if "http_response_code=" in str(link) or "retry attempts failed" in str(link):
+            return storage.cause(link)[1]
     first = chain[-1]
     return next(iter(str(first).splitlines()), type(first).__name__)[:160]
 
@@ -218,6 +221,7 @@ def _silence() -> None:
 
     for name in ("absl", "asyncio"):
         logging.getLogger(name).addFilter(keep)
+    logging.getLogger("gcsfs").addFilter(lambda record: record.exc_info is None)
     sys.unraisablehook = hook
 
 

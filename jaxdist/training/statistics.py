@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from jaxdist import storage
 from jaxdist.training import portable
 
 
@@ -14,7 +15,7 @@ def write(path: Path, statistics: Mapping[str, Any], step: int) -> None:
 
 def read(path: Path, step: int) -> dict[str, Any]:
     """The stored arrays by name, if they belong to this step; else none."""
-    if not path.is_file():
+    if not storage.is_file(path):
         return {}
     stored = portable.read(path)
     return stored.leaves if stored.about.get("step") == str(step) else {}

@@ -17,7 +17,8 @@ class WandbWriter:
     A run that goes on is the same one there: its id is in `wandb.json` in the workdir. The numbers
     of steps that are taken again, after an interruption, are there already, and are not written
     twice. Without a network `WANDB_MODE=offline` keeps them in `wandb/` in the workdir, for
-    `wandb sync`.
+    `wandb sync`. Older releases of wandb ignore `resume` when offline, so a resumed run then logs
+    the repeated steps again.
 
     Args:
         workdir: the run's folder.

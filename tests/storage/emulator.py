@@ -67,7 +67,7 @@ class Emulator(server.HTTPServer):
 
 @contextlib.contextmanager
 def serving(port: int = 0) -> Iterator[Emulator]:
-    """Runs the emulator in a thread, and points the clients of this process and its children there."""
+    """Runs the emulator in a thread, and points this process and its children at it."""
     require_isolation()
     logging.getLogger("gcp_storage_emulator").setLevel(logging.CRITICAL)
     with Emulator(port) as emulator:

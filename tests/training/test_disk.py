@@ -18,7 +18,7 @@ import pytest
 
 from jaxdist.cli.train import main
 from jaxdist.training import SaveError, loop, metrics, train
-from jaxdist.training.checkpoint import Checkpoints
+from jaxdist.training.checkpoint import COMMITTED, Checkpoints
 from jaxdist.training.saving import reason
 from tests.processes import SECONDS, python_path, run_processes
 from tests.training.test_resume import equal, flip_a_bit, full_run, snapshot, told, truncate
@@ -173,16 +173,17 @@ def test_a_damaged_checkpoint_says_how_to_go_on(damage, whole, tmp_path, monkeyp
 
 @pytest.mark.slow
 def test_what_an_interrupted_save_leaves_is_removed(whole, tmp_path, monkeypatch):
-    """Whatever is in it: a checkpoint is complete once it has its name."""
+    """Whatever is in it: a checkpoint is complete once it has its marker."""
     folder = tmp_path / "checkpoints"
     shutil.copytree(whole[0], tmp_path, dirs_exist_ok=True)
     (tmp_path / "summary.json").unlink()
-    (folder / "10").rename(folder / "10.orbax-checkpoint-tmp")
-    shutil.copytree(folder / "10.orbax-checkpoint-tmp", folder / "7.orbax-checkpoint-tmp")
+    (folder / "10" / COMMITTED).unlink()
+    shutil.copytree(folder / "10", folder / "7.orbax-checkpoint-tmp")  # as jaxdist 0.2.0 left it
     truncate(folder / "7.orbax-checkpoint-tmp")
     assert Checkpoints(folder, full_run()).latest() == 5
     saved(full_run(), tmp_path)  # who only reads, beside a living run, removes nothing
     assert (folder / "7.orbax-checkpoint-tmp").is_dir()
+    assert (folder / "10").is_dir()
     goes_on(tmp_path, whole, monkeypatch)
 
 
@@ -198,7 +199,7 @@ train(full_run(checkpoint_every=1), sys.argv[1], progress=False)
 def test_killed_during_a_save(whole, tmp_path, monkeypatch):
     command = [sys.executable, "-c", CHILD, str(tmp_path)]
     child = subprocess.Popen(command, env=os.environ | {"PYTHONPATH": python_path()})
-    half = tmp_path / "checkpoints" / "5.orbax-checkpoint-tmp"
+    half = tmp_path / "checkpoints" / "5"
     deadline = time.monotonic() + SECONDS
     try:
         while not half.exists() and time.monotonic() < deadline and child.poll() is None:

@@ -14,6 +14,7 @@ import pytest
 
 from jaxdist.flatness import sam_value_and_grad
 from jaxdist.training import train
+from jaxdist.training.checkpoint import COMMITTED
 from jaxdist.training.ways import Rounds
 from tests.processes import kill_when_stuck
 from tests.training.tiny_runs import CROP, norm_net, saved, tiny_run
@@ -136,7 +137,7 @@ train(run, sys.argv[1], progress=False)
 @pytest.mark.slow
 def test_kill_minus_nine(whole, tmp_path):
     """Seven steps, SIGKILL while a line is being written, the same command again: bitwise."""
-    kill_when_stuck(CHILD, tmp_path / "checkpoints" / "5", tmp_path)
+    kill_when_stuck(CHILD, tmp_path / "checkpoints" / "5" / COMMITTED, tmp_path)
     assert not (tmp_path / "summary.json").exists()
     before = told(tmp_path)
     assert before[-1]["step"] == 6

@@ -1,0 +1,1 @@
+from tests.storage.stand_in import bucket  # noqa: F401
