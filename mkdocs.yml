@@ -26,6 +26,7 @@ nav:
       - Your own training loop: own_chain.md
       - optax wrappers: wrappers.md
       - Your own task: own_task.md
+      - Evaluation and validation: evaluation.md
       - Pretrained models and export: start_and_end.md
       - Decentralised training: graphs.md
       - Compression: compression.md

@@ -1,6 +1,6 @@
 """GPT-2 with DiLoCo on token shards: one worker for each accelerator of a pod.
 
-Data:      GPT-2 token ids in shards, see "tokens" in docs/own_data.md
+Data:      GPT-2 token ids in shards, see "Token files" in docs/own_data.md
 Command:   jaxdist train --config gpt2_pod --workdir gs://BUCKET/gpt2
            --data.path "gs://BUCKET/tokens/*train*.bin"
            --data.test_path "gs://BUCKET/tokens/*val*.bin"
