@@ -4,15 +4,20 @@ The mean of the workers, the rule's centre (`--which center`) or a worker (`--wh
 checkpoint or that of `--step`. The file is a NumPy archive or one of safetensors, by its ending;
 the names are "params/..." and "state/..." (`jaxdist.training.portable`). `--start` of
 `jaxdist train` begins from it. The metadata's "dataset" holds the class names and the input
-normalisation, as JSON. The training data is not needed.
+normalisation, as JSON. The training data is not needed. RUN and OUT may be `gs://` addresses.
+Only the chosen model is read, so memory does not grow with the number of workers.
 """
 
 import argparse
 import json
 import sys
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from jaxdist import cli
+
+if TYPE_CHECKING:
+    from jaxdist.training import Portable
 
 PROG = "jaxdist export"
 
@@ -20,8 +25,8 @@ PROG = "jaxdist export"
 def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and writes the file."""
     parser = cli.Parser(prog=PROG, description="Write a run's model to one file.")
-    parser.add_argument("run", type=cli.path, metavar="RUN", help="the run's folder")
-    parser.add_argument("out", type=cli.path, metavar="OUT", help="a .safetensors or .npz file")
+    parser.add_argument("run", type=cli.location, metavar="RUN", help="the run's folder")
+    parser.add_argument("out", type=cli.location, metavar="OUT", help="a .safetensors or .npz file")
     parser.add_argument(
         "--which", default="mean", help="mean (default), center, or a worker's index"
     )
@@ -40,24 +45,30 @@ def main(argv: Sequence[str] | None = None) -> None:
 def _export(args: argparse.Namespace) -> None:
     import numpy as np
 
-    from jaxdist import __version__
-    from jaxdist.config import load
     from jaxdist.training import portable
 
     portable.check_free(args.out, force=args.force)
-    cli.check_devices()
-    loaded = load(args.run, step=args.step)
-    model = loaded.portable(
-        args.which,
-        jaxdist=__version__,
-        run=str(args.run.absolute()),
-        config=json.dumps(loaded.run.description),
-    )
+    model = _model(args)
     portable.write(args.out, model, force=args.force)
     if not all(np.isfinite(x).all() for x in model.leaves.values()):
         print(f"warning: {args.out} has NaN or infinite values", file=sys.stderr)
     numbers = sum(x.size for x in model.leaves.values())
     print(
-        f"{args.out}: {model.about['which']} of {args.run} at step {loaded.step}, "
+        f"{args.out}: {model.about['which']} of {args.run} at step {model.about['step']}, "
         f"{numbers:,} numbers in {len(model.leaves)} leaves"
+    )
+
+
+def _model(args: argparse.Namespace) -> "Portable":
+    """The chosen model with its configuration and origin, whatever format it is written in."""
+    from jaxdist import __version__, storage
+    from jaxdist.config import build, opening
+
+    cli.check_devices()
+    loaded = opening.open_models(args.run, args.step, build)
+    return loaded.portable(
+        args.which,
+        jaxdist=__version__,
+        run=str(storage.absolute(args.run)),
+        config=json.dumps(loaded.run.description),
     )

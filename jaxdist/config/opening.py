@@ -9,13 +9,14 @@ from typing import Any
 import jax
 import numpy as np
 
-from jaxdist import training
-from jaxdist.checks import local_path
+from jaxdist import storage, training
 from jaxdist.config.components import component
 from jaxdist.config.config import Config, read_run
 from jaxdist.config.mesh import Mesh
 from jaxdist.data import Dataset
 from jaxdist.training import Loaded, Portable, Run, data_record, portable, record
+from jaxdist.training.checkpoint import read_note
+from jaxdist.training.loading import checkpoint_step
 
 Build = Callable[[Config, Sequence[jax.Device]], Run]
 
@@ -24,37 +25,67 @@ log = logging.getLogger(__name__)
 
 def open_run(workdir: str | Path, run: Run | None, step: int | None, build: Build) -> Loaded:
     """`config.load`, given the function that builds a run from its configuration."""
-    folder = local_path("workdir", workdir)
     if run is not None:
-        return training.load(folder, run, step=step)
-    if not (folder / record.CONFIG).is_file():
+        return training.load(workdir, run, step=step)
+    return _open(workdir, step, build, model_only=False)
+
+
+def open_models(workdir: str | Path, step: int | None, build: Build) -> Loaded:
+    """A run from which models are only to be taken, as for an export.
+
+    It uses one device of this process, so each process of a cluster can open it on its own. The
+    training data is read only if BatchNorm statistics may have to be re-estimated.
+
+    Raises:
+        ValueError: as `config.load`.
+    """
+    return _open(workdir, step, build, model_only=True)
+
+
+def _open(workdir: str | Path, step: int | None, build: Build, *, model_only: bool) -> Loaded:
+    folder = storage.path("workdir", workdir)
+    if not storage.is_file(folder / record.CONFIG):
         raise ValueError(f"workdir={str(workdir)!r} holds no run ({record.CONFIG})")
     described = read_run(folder / record.CONFIG)
     alone = component("teacher", "none")
     config = dataclasses.replace(
         described, mesh=Mesh(), overlap="inside", wandb=None, teacher=alone
     )
-    config = dataclasses.replace(config, workers=config.workers or _workers(folder))
-    most = min(jax.device_count(), config.workers)
-    number = next(n for n in range(most, 0, -1) if config.workers % n == 0)
-    config, absent = _on_recorded_data(config, folder)
+    step = checkpoint_step(folder, step)
+    workers = config.workers or _workers(folder)
+    if config.base_workers:  # an elastic run may have saved this step with another number
+        workers = read_note(folder / record.CHECKPOINTS, step)[1]["workers"]
+    config = dataclasses.replace(config, workers=workers)
+    devices = jax.local_devices()[:1] if model_only else jax.devices()
+    number = next(n for n in range(min(len(devices), workers), 0, -1) if workers % n == 0)
+    examples = not model_only or config.batch_norm == "reestimate"
+    config, absent = _on_recorded_data(config, folder, examples)
     for source in absent:
         source.probing = True
-    built = build(config, jax.devices()[:number])
+    built = build(config, devices[:number])
     built = dataclasses.replace(built, description=described.plain())
-    loaded = training.load(folder, built, step=step)
+    loaded = training.load(folder, built, step=step, lazy=model_only)
     for source in absent:
         source.probing = False
     return loaded
 
 
-def _on_recorded_data(config: Config, folder: Path) -> tuple[Config, list[data_record.Absent]]:
+def _on_recorded_data(
+    config: Config, folder: Path, examples: bool
+) -> tuple[Config, list[data_record.Absent]]:
     """The configuration with the data set that a run has recorded, and its absent sources.
+
+    Args:
+        config: the run's configuration.
+        folder: the run's folder.
+        examples: whether to read the data even if the run's record makes that unnecessary.
 
     Raises:
         ValueError: if the run has recorded nothing and its data cannot be read.
     """
     recorded = record.recorded_data(folder)
+    if recorded is not None and not examples:
+        return _without_examples(config, recorded, "the run was opened without its examples")
     try:
         dataset = config.data()
         if recorded is not None:
@@ -122,21 +153,18 @@ def _workers(folder: Path) -> int:
 def read_start(path: str, which: str, build: Build) -> Portable:
     """The model that a run begins from: one of a run's, or what `portable.read` gives.
 
+    In a cluster every process reads it, and all get the same numbers.
+
     Raises:
-        ValueError: as these, or if several processes would open a run.
+        ValueError: as these.
     """
-    on_hub = path.startswith(portable.HUB)
-    origin = {"from": path if on_hub else str(local_path("start", path).absolute())}
+    is_local = not path.startswith(portable.HUB) and not storage.is_remote(path)
+    origin = {"from": str(storage.path("start", path).absolute()) if is_local else path}
     try:
         if portable.is_one_model(path):
             model = portable.read(path)
             return model._replace(about=_of_file(model.about) | origin)
-        if jax.process_count() > 1:
-            raise ValueError(
-                "a run cannot be opened by several processes: allowed is a file, which "
-                "jaxdist export makes of it"
-            )
-        return open_run(path, None, None, build).portable(which, **origin)
+        return open_models(path, None, build).portable(which, **origin)
     except ValueError as error:
         raise ValueError(f"start={path!r}: {error}") from None
 

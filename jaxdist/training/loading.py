@@ -1,6 +1,7 @@
 """A run that was trained, opened again: its task, and the models that it came to."""
 
 import dataclasses
+import functools
 import json
 import logging
 from collections.abc import Callable, Mapping
@@ -10,40 +11,69 @@ from typing import Any
 import jax
 import numpy as np
 
-from jaxdist import models, stacked
-from jaxdist.checks import local_path
+from jaxdist import models, rules, stacked, storage
 from jaxdist.tasks import Task
-from jaxdist.training import data_record, record
+from jaxdist.training import data_record, extraction, record
 from jaxdist.training import statistics as stored_statistics
-from jaxdist.training.checkpoint import Checkpoints, steps_in
-from jaxdist.training.evaluate import candidates, make_reestimate
+from jaxdist.training.checkpoint import steps_in
+from jaxdist.training.evaluate import make_reestimate
+from jaxdist.training.extraction import HeldState, Source
 from jaxdist.training.inputs import as_batch
-from jaxdist.training.portable import DATASET, Point, Portable, point_name, portable
+from jaxdist.training.portable import DATASET, STATE, Point, Portable, point_name, portable
 from jaxdist.training.run import Run
-from jaxdist.training.state import TrainState
+from jaxdist.training.state import TrainState, abstract
+from jaxdist.training.stored_state import StoredState, size_of
+
+SMALL = 2**25
+"""The bytes of a state up to which `load` reads it at once, so that its folder may then go."""
 
 log = logging.getLogger(__name__)
 
 
-@dataclasses.dataclass(frozen=True)
+class _OnDemand:
+    """The field `Loaded.train_state`, which restores a `StoredState` when it is first read."""
+
+    def __get__(self, loaded: "Loaded | None", owner: type) -> TrainState:
+        if loaded is None:
+            raise AttributeError("train_state")  # to a dataclass: the field has no default
+        state = loaded._source.restore()
+        self.__set__(loaded, state)
+        return state
+
+    def __set__(self, loaded: "Loaded", state: TrainState | Source) -> None:
+        vars(loaded)["_source"] = state if isinstance(state, Source) else HeldState(state)
+
+
+@dataclasses.dataclass(frozen=True, repr=False)
 class Loaded:
     """A run and one of its checkpoints.
 
+    Of a large checkpoint, each model is read when it is asked for, without the optimizer state and
+    with memory that does not grow with the number of workers. Reading raises `ValueError` if the
+    arrays are damaged, or the checkpoint has been removed meanwhile.
+
     Attributes:
         run: the run, on the devices that there are.
-        train_state: all that the checkpoint holds, of all workers.
+        train_state: all that the checkpoint holds, of all workers; restored when it is first used.
         reestimated: the BatchNorm statistics that the run's last evaluation re-estimated, by name;
             empty unless it did so at this step.
     """
 
     run: Run
-    train_state: TrainState
+    train_state: _OnDemand = _OnDemand()
     reestimated: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        return f"Loaded(rule={self.run.rule!r}, workers={self.run.workers.num}, step={self.step})"
+
+    def with_task(self, task: Task) -> "Loaded":
+        """The same checkpoint under an equivalent task; unlike `dataclasses.replace`, no read."""
+        return Loaded(dataclasses.replace(self.run, task=task), self._source, self.reestimated)
 
     @property
     def step(self) -> int:
         """The steps that were done."""
-        return int(self.train_state.step)
+        return self._source.step
 
     @property
     def task(self) -> Task:
@@ -64,7 +94,7 @@ class Loaded:
     def names(self) -> list[str]:
         """The models that there are: "mean", "center" if the rule keeps one, "worker 0", ..."""
         workers = [f"worker {i}" for i in range(self.run.workers.num)]
-        return [*self._candidates(), *workers]
+        return [*self._candidates, *workers]
 
     @property
     def mean(self) -> Point:
@@ -83,7 +113,7 @@ class Loaded:
     @property
     def finite_workers(self) -> list[int]:
         """The workers whose parameters are finite."""
-        return np.flatnonzero(stacked.finite(self.train_state.params)).tolist()
+        return np.flatnonzero(self._finite).tolist()
 
     def point(self, which: str | int = "mean", batches: Any = None) -> Point:
         """One model.
@@ -98,22 +128,27 @@ class Loaded:
         Raises:
             ValueError: if there is no such model.
         """
-        name, state = point_name(which), self.train_state
+        model = self._model(which, batches)
+        return jax.device_put(model, self._on(model))
+
+    def _model(self, which: str | int, batches: Any = None) -> Point:
+        """As `point`, but with the parameters on the host."""
+        name, source, num = point_name(which), self._source, self.run.workers.num
         if name not in self.names:
             raise ValueError(
                 f"which={which!r}: the run has none; allowed are "
-                f"{', '.join(self._candidates())}, and workers to {self.run.workers.num - 1}"
+                f"{', '.join(self._candidates)}, and workers to {num - 1}"
             )
+        state = source.leaves
         if name.startswith("worker"):
-            own = stacked.worker((state.params, state.model_state), int(name.split()[1]))
-            return Point(*own)
-        params = self._candidates()[name]
-        statistics = stacked.mean(state.model_state) if state.model_state else {}
+            own = Point(state.params, state.model_state)
+            return extraction.worker(source, own, int(name.split()[1]))
+        params = extraction.mean(source, self._candidates[name], num, like=state.params)
+        statistics = extraction.mean(source, state.model_state, num) if state.model_state else {}
         if self.run.batch_norm != "reestimate" or not state.model_state:
             return Point(params, statistics)
-        if batches is None and self.reestimated:
-            stored = stored_statistics.of_model(self.reestimated, name, statistics)
-            return Point(params, jax.device_put(stored, self.run.workers.replicated))
+        if batches is None and any(key.startswith(f"{STATE}/{name}") for key in self.reestimated):
+            return Point(params, stored_statistics.of_model(self.reestimated, name, statistics))
         if batches is None and isinstance(self.run.dataset.train, data_record.Absent):
             log.warning(
                 "BatchNorm statistics cannot be re-estimated for step %d without the training "
@@ -121,9 +156,9 @@ class Loaded:
                 self.step,
             )
             return Point(params, statistics)
+        params = jax.device_put(params, self._on(params))
         if batches is None:
-            run = self.run
-            whole = jax.device_put({name: params}, run.workers.replicated)
+            run, whole = self.run, {name: params}
             every = stacked.replicate({name: statistics}, run.workers.num)
             every = make_reestimate(run)(whole, jax.device_put(every, run.workers.sharding))
             return Point(params, stacked.worker(every[name], 0))
@@ -170,13 +205,32 @@ class Loaded:
         """
         origin = {"which": point_name(which), "step": str(self.step)}
         origin[DATASET] = json.dumps(data_record.fields(self.run.dataset))
-        return portable(self.point(which), **about, **origin)
+        return portable(self._model(which), **about, **origin)
 
+    @property
+    def _source(self) -> Source:
+        return vars(self)["_source"]
+
+    @property
     def _candidates(self) -> dict[str, Any]:
-        return candidates(self.train_state.params, self.train_state.opt_state)
+        """The arrays `[W, ...]` that give the mean and, if the rule keeps one, the centre."""
+        state = self._source.leaves
+        center = rules.center(state.opt_state)
+        return {"mean": state.params} | ({} if center is None else {"center": center})
+
+    @functools.cached_property
+    def _finite(self) -> np.ndarray:
+        return extraction.finite(self._source, self._source.leaves.params, self.run.workers.num)
+
+    def _on(self, model: Any) -> Any:
+        """The shardings of one model: a copy for each worker, sharded as the worker's own is."""
+        workers = self.run.workers
+        rows = lambda x: jax.ShapeDtypeStruct((workers.num, *x.shape), x.dtype)
+        of_one = lambda sharding: jax.NamedSharding(workers.mesh, jax.P(*sharding.spec[1:]))
+        return jax.tree.map(of_one, workers.shardings(jax.tree.map(rows, model)))
 
 
-def load(workdir: str | Path, run: Run, *, step: int | None = None) -> Loaded:
+def load(workdir: str | Path, run: Run, *, step: int | None = None, lazy: bool = False) -> Loaded:
     """Opens what a run has saved; nothing in its folder is changed.
 
     `jaxdist.config.load(workdir)` makes the run as well, of the configuration in the folder.
@@ -185,18 +239,30 @@ def load(workdir: str | Path, run: Run, *, step: int | None = None) -> Loaded:
         workdir: the folder that `train` was given.
         run: the same run; its devices may be others.
         step: of a checkpoint that is kept; None for the last one.
+        lazy: whether even a small checkpoint is read only on demand, as a large one always is.
 
     Raises:
         ValueError: if there is no such checkpoint, it is damaged, or of another configuration.
     """
-    folder = local_path("workdir", workdir).absolute() / record.CHECKPOINTS
-    if not (there := steps_in(folder)):
+    root = storage.absolute(storage.path("workdir", workdir))
+    step = checkpoint_step(workdir, step)
+    run = record.continued(workdir, run)
+    stored = StoredState(root / record.CHECKPOINTS, step, run)
+    small = not lazy and size_of(abstract(run)) <= SMALL
+    resized = stored.workers != run.workers.num  # an elastic run, whose workers are then new ones
+    state = stored.restore() if small or resized else stored
+    return Loaded(run, state, stored_statistics.read(root / record.STATISTICS, step))
+
+
+def checkpoint_step(workdir: str | Path, step: int | None) -> int:
+    """The given step if a run has a complete checkpoint of it; without one, its last checkpoint's.
+
+    Raises:
+        ValueError: if there is no such checkpoint.
+    """
+    if not (there := steps_in(storage.path("workdir", workdir) / record.CHECKPOINTS)):
         raise ValueError(f"workdir={str(workdir)!r} holds no checkpoint")
     if step is not None and step not in there:
         kept = ", ".join(map(str, there))
         raise ValueError(f"step={step}: allowed are the checkpoints that are kept, {kept}")
-    run = record.continued(workdir, run)
-    with Checkpoints(folder, run) as checkpoints:
-        state = checkpoints.restore(step)
-    stored = stored_statistics.read(folder.parent / record.STATISTICS, int(state.step))
-    return Loaded(run, state, stored)
+    return there[-1] if step is None else step

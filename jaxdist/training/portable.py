@@ -6,8 +6,8 @@ at https://huggingface.co/docs/safetensors.
 """
 
 import hashlib
-import io
 import json
+import os
 import re
 import zipfile
 from collections.abc import Mapping
@@ -20,9 +20,7 @@ import jax.numpy as jnp
 import numpy as np
 from flax.traverse_util import unflatten_dict
 
-from jaxdist import formats
-from jaxdist.checks import local_path
-from jaxdist.files import write_atomically
+from jaxdist import formats, storage
 from jaxdist.training.published import HUB, WEIGHTS, fetch, renamed
 from jaxdist.trees import path_name
 
@@ -66,7 +64,7 @@ class Portable(NamedTuple):
         digest = hashlib.sha256()
         for name, x in sorted(self.leaves.items()):
             digest.update(json.dumps([name, str(x.dtype), x.shape]).encode())
-            digest.update(np.ascontiguousarray(x).tobytes())
+            digest.update(np.ascontiguousarray(x).reshape(-1).view(np.uint8).data)
         return digest.hexdigest()
 
 
@@ -99,17 +97,18 @@ def portable(point: tuple[Any, Any], **about: str) -> Portable:
         ValueError: for leaves that are no numbers, as random keys.
     """
     leaves = flatten(point)
-    no_numbers = lambda x: jnp.issubdtype(jnp.asarray(x).dtype, jax.dtypes.extended)
+    no_numbers = lambda x: isinstance(x, jax.Array) and jnp.issubdtype(x.dtype, jax.dtypes.extended)
     if odd := [name for name, x in leaves.items() if no_numbers(x)]:
         raise ValueError(f"leaves are {', '.join(odd)}: allowed are arrays of numbers, not keys")
     return Portable({name: np.asarray(x) for name, x in leaves.items()}, about)
 
 
 def write(path: str | Path, model: Portable, *, force: bool = False) -> None:
-    """Writes a file, whole or not at all.
+    """Writes a file, whole or not at all, straight from the arrays.
 
     Args:
-        path: it ends in .npz or .safetensors. Its folder is created if necessary.
+        path: a local path or `gs://` address that ends in .npz or .safetensors. Its folder is
+            created if necessary.
         model: the arrays, and their description.
         force: whether a file that is there may be replaced.
 
@@ -128,7 +127,8 @@ def write(path: str | Path, model: Portable, *, force: bool = False) -> None:
     """
     path = check_free(path, force=force)
     about = model.about | {formats.KEY: str(formats.VERSIONS["export"])}  # metadata must be text
-    write_atomically(path, _FORMATS[path.suffix][0](model._replace(about=about)))
+    with storage.writing(path) as temporary:
+        _FORMATS[path.suffix][0](model._replace(about=about), temporary)
 
 
 def check_free(path: str | Path, *, force: bool = False) -> Path:
@@ -137,9 +137,9 @@ def check_free(path: str | Path, *, force: bool = False) -> Path:
     Raises:
         ValueError: as it does.
     """
-    path = local_path("file", path)
+    path = storage.path("file", path)
     _check_format(path)
-    if path.exists() and not force:
+    if not force and storage.is_file(path):
         raise ValueError(f"file={str(path)!r} is there already: allowed is a new one, or --force")
     return path
 
@@ -150,8 +150,9 @@ def read(source: str | Path) -> Portable:
         params, state = read("hf://timm/resnet18.a1_in1k").point
 
     Args:
-        source: a file; the folder of a published model, with its "model.safetensors"; or its
-            address on the Hugging Face hub, "hf://OWNER/NAME" or "hf://OWNER/NAME@REVISION".
+        source: a file, local or in a bucket; the folder of a published model, with its
+            "model.safetensors"; or its address on the Hugging Face hub, "hf://OWNER/NAME" or
+            "hf://OWNER/NAME@REVISION".
 
     Raises:
         ValueError: if there is no such file or model, it is of another format or damaged, or
@@ -159,13 +160,13 @@ def read(source: str | Path) -> Portable:
     """
     on_hub = str(source).startswith(HUB)
     if not on_hub:
-        source = local_path("file", source)
-        source = source / WEIGHTS if (source / WEIGHTS).is_file() else source
+        source = storage.path("file", source)
+        source = source / WEIGHTS if storage.is_file(source / WEIGHTS) else source
         _check_format(source)
-        if not source.is_file():
+        if not storage.is_file(source):
             raise ValueError(f"file={str(source)!r} is no file: allowed is one that was exported")
     try:
-        path = fetch(str(source)) if on_hub else Path(source)
+        path = fetch(str(source)) if on_hub else storage.cached(source)
         model = _FORMATS[path.suffix][1](path)
         model = model._replace(about=formats.opened("export", model.about, path))
         ours = all(name.partition("/")[0] in (PARAMS, STATE) for name in model.leaves)
@@ -181,8 +182,12 @@ def is_one_model(source: str | Path) -> bool:
     """Whether it is for `read`, and not the folder of a run."""
     if str(source).startswith(HUB):
         return True
-    path = local_path("file", source)
-    return not path.is_dir() or (path / WEIGHTS).is_file()
+    path = storage.path("file", source)
+    if storage.is_file(path / WEIGHTS):
+        return True
+    if storage.is_remote(path):  # a bucket has no folders
+        return path.suffix in _FORMATS and not storage.is_file(path / "config.json")
+    return not path.is_dir()
 
 
 def _check_format(path: Path) -> None:
@@ -202,14 +207,13 @@ def _safetensors(path: Path) -> ModuleType:
     return safetensors
 
 
-def _to_npz(model: Portable) -> bytes:
+def _to_npz(model: Portable, path: Path) -> None:
     types = {name: str(x.dtype) for name, x in model.leaves.items() if x.dtype.kind == "V"}
     raw = {name: x.view(f"u{x.itemsize}") if name in types else x for name, x in _leaves(model)}
     about = model.about | ({_TYPES: json.dumps(types)} if types else {})
-    file = io.BytesIO()
     arrays: dict[str, Any] = {_ABOUT: np.array(json.dumps(about)), **raw}
-    np.savez(file, **arrays)
-    return file.getvalue()
+    with path.open("wb") as file:
+        np.savez(file, **arrays)
 
 
 def _of_npz(path: Path) -> Portable:
@@ -224,8 +228,19 @@ def _of_npz(path: Path) -> Portable:
     return Portable(leaves, about)
 
 
-def _to_safetensors(model: Portable) -> bytes:
-    return _safetensors(Path()).numpy.save(dict(_leaves(model)), metadata=model.about)
+def _to_safetensors(model: Portable, path: Path) -> None:
+    safetensors = _safetensors(path)
+    path.touch()
+    mode = path.stat().st_mode  # the library may replace the file by one that others cannot read
+    try:
+        safetensors.numpy.save_file(dict(_leaves(model)), path, metadata=model.about)
+    except safetensors.SafetensorError as error:
+        if number := re.search(r"os error (\d+)|code: (\d+)", str(error)):
+            code = int(number[1] or number[2])
+            raise OSError(code, os.strerror(code), str(path)) from None
+        raise
+    if path.stat().st_mode != mode:
+        path.chmod(mode)
 
 
 def _of_safetensors(path: Path) -> Portable:
