@@ -2,7 +2,7 @@
 
 import dataclasses
 import functools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -11,7 +11,6 @@ import optax
 from jaxdist.checks import LARGEST
 from jaxdist.config.config import Config
 from jaxdist.config.optimizers import by_step, sgd_momentum
-from jaxdist.config.parts import Split
 from jaxdist.data import Dataset, SlowSource
 from jaxdist.federated import (
     Algorithm,
@@ -38,12 +37,14 @@ UNUSED = (
 """What of a configuration must be the default in federated rounds."""
 
 
-def federated(config: Config, split: Split, algorithm: Algorithm) -> dict[str, Any]:
+def federated(
+    config: Config, divide: Callable[[Any, int], list[np.ndarray]], algorithm: Algorithm
+) -> dict[str, Any]:
     """What of a `Run` is other than without an algorithm.
 
     Args:
         config: the configuration.
-        split: its training examples.
+        divide: `divide(partition, clients)` gives each client's training examples.
         algorithm: its algorithm.
 
     Raises:
@@ -61,7 +62,7 @@ def federated(config: Config, split: Split, algorithm: Algorithm) -> dict[str, A
                 f"the default, {shown(default)}"
             )
     of = config.federated
-    parts = split.divide(config.partition, of.clients)
+    parts = divide(config.partition, of.clients)
     cohort = Cohort(of.cohort, of.sampling, of.dropped)
     work = config.batch_size, of.local_epochs, of.local_steps
     if config.clock.pauses:

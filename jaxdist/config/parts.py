@@ -13,7 +13,7 @@ from jaxdist.config.components import component
 from jaxdist.config.config import Augment, Config
 from jaxdist.data import Dataset, Source, with_label_noise
 from jaxdist.data.pixels import pixel_range
-from jaxdist.data.subsets import hold_out
+from jaxdist.data.subsets import Subset, hold_out
 from jaxdist.models import PRECISIONS, Model
 from jaxdist.tasks import Task
 from jaxdist.workers import Workers
@@ -31,8 +31,10 @@ class Split:
 
     def __init__(self, config: Config, dataset: Dataset):
         self._whole, self._seed = dataset.train, config.seed
-        parts = hold_out(dataset.train, config.validation) if config.validation else (None, None)
-        self._kept, self.validation = parts
+        self._kept: Subset | None = None
+        self.validation: Subset | None = None
+        if config.validation:
+            self._kept, self.validation = hold_out(dataset.train, config.validation)
 
     def divide(self, how: Callable[[Source, int, int], Any], number: int) -> list[np.ndarray]:
         """The shards or clients that `how` makes of the rest, as indices of `dataset.train`."""

@@ -29,7 +29,7 @@ class Batches:
     workers: int
     batch_size: int
     block: int
-    sharding: NamedSharding
+    sharding: jax.sharding.Sharding
 
     @classmethod
     def of(cls, mesh: Mesh, workers: int, size: int, most: int, block: int = 1) -> "Batches":

@@ -341,13 +341,13 @@ def _traced(run: Run) -> tuple[dict[str, jax.ShapeDtypeStruct], int, int]:
     """Of one example: the shapes of its sums, its outputs' size, and its largest array's bytes."""
     task, state = run.task, abstract(run)
 
-    def of_one(model, batch):
-        outputs = () if task.predict is None else task.predict(*model, batch)
-        return _summed(task.measure(*model, batch), np.ones(1, bool)), outputs
+    def of_one(params, model_state, batch):
+        outputs = () if task.predict is None else task.predict(params, model_state, batch)
+        return _summed(task.measure(params, model_state, batch), np.ones(1, bool)), outputs
 
     model = _first_worker((state.params, state.model_state))
     trace = jax.make_jaxpr(of_one, return_shape=True)
-    program, (sums, outputs) = trace(model, data_record.example(run.dataset.test))
+    program, (sums, outputs) = trace(*model, data_record.example(run.dataset.test))
     return sums, sum(x.size for x in jax.tree.leaves(outputs)), largest_array(program.jaxpr)
 
 
