@@ -181,13 +181,13 @@ def extra(update: Any, value: Any = 1.0, grad: Any = None) -> dict[str, Any]:
 
 
 @functools.cache
-def stepper(num: int = W):
+def stepper():
     """All cases as one program of `(t, xs, states, updates, values, grads) -> (xs, states)`.
 
     But for t everything has an entry for each case. Compiled once for all tests of this process; a
     case that cannot be traced is put into `ERRORS`, so that the others are tested.
     """
-    txs = {name: make(name, num=num) for name in CASES}
+    txs = {name: make(name) for name in CASES}
 
     def one(t, xs, states, updates, values, grads):
         xs, states = {**xs}, {**states}
@@ -204,17 +204,17 @@ def stepper(num: int = W):
     return jax.jit(jax.vmap(one, in_axes=(None, 0, 0, 0, 0, 0), axis_name="w"))
 
 
-def step_all(t: int, xs: Any, states: Any, *inputs: Any, num: int = W) -> tuple[Any, Any]:
+def step_all(t: int, xs: Any, states: Any, *inputs: Any) -> tuple[Any, Any]:
     """A step of `stepper` with the same updates, losses and gradients for all cases."""
     each = [dict.fromkeys(CASES, part) for part in inputs]
-    return stepper(num)(jnp.int32(t), xs, states, *each)
+    return stepper()(jnp.int32(t), xs, states, *each)
 
 
 @functools.cache
-def begin(num: int = W):
+def begin():
     """The states of all cases at the start, stacked."""
-    x = start(num)
-    return {name: jax.vmap(make(name, num=num).init)(x) for name in CASES}
+    x = start()
+    return {name: jax.vmap(make(name).init)(x) for name in CASES}
 
 
 def healthy_inputs(t: int, num: int = W):
@@ -225,11 +225,11 @@ def healthy_inputs(t: int, num: int = W):
 
 
 @functools.cache
-def calls(num: int = W, steps: int = STEPS):
-    """The parameters and states of all cases after `steps` calls of `stepper`, as numpy."""
-    xs, states = dict.fromkeys(CASES, start(num)), begin(num)
-    for t in range(steps):
-        xs, states = step_all(t, xs, states, *healthy_inputs(t, num), num=num)
+def calls():
+    """The parameters and states of all cases after STEPS calls of `stepper`, as numpy."""
+    xs, states = dict.fromkeys(CASES, start()), begin()
+    for t in range(STEPS):
+        xs, states = step_all(t, xs, states, *healthy_inputs(t))
     return jax.tree.map(np.asarray, (xs, states))
 
 

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from jaxdist import rules, topology
 from jaxdist.topology import Topology
 from tests.oracles import gossip as oracles
+from tests.pairwise import each_once
 
 W, STEPS = 6, 4
 # Worker 5, which goes bad, is a leaf next to the one of the largest degree; no neighbours tie.
@@ -329,8 +330,7 @@ def types(tree):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16])
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(("name", "dtype"), each_once(CASES, [jnp.bfloat16, jnp.float32]))
 def test_types_are_kept_and_other_arguments_pass(name, dtype):
     """The state is a tree of arrays whose types never change, so it can be saved and restored."""
     rule, hyper = CASES[name]

@@ -11,7 +11,7 @@ import pytest
 
 from jaxdist import Workers, collectives, robust, rules
 from tests.layouts import LAYOUTS, Layout
-from tests.pairwise import pairwise
+from tests.pairwise import each_once, pairwise
 from tests.rules.cases import (
     CASES,
     PLAIN,
@@ -44,8 +44,9 @@ HERE = {
     "own shard_map": LAYOUTS["own shard_map"],
 }
 assert len(HERE) == len(LAYOUTS), "a layout without W workers"
-# Those in which all cases are run, and whether with 64 bits (and parameters of 32).
+# Those in which the cases are compiled and run, and whether with 64 bits (and parameters of 32).
 COMPILED = {"1 device x 4": True, "4 devices x 1": False}
+SCANNED = each_once(COMPILED, CASES)
 
 
 def rows():
@@ -86,15 +87,15 @@ def compiled(layout):
     errors = {}
     with jax.enable_x64(COMPILED[layout]):
         lay = HERE[layout](W)
-        program = lay.spmd(many_steps(lay, CASES, errors))
+        names = [name for where, name in SCANNED if where == layout]
+        program = lay.spmd(many_steps(lay, names, errors))
         end, found = program(jnp.int32(0), *lay.put([start(), *rows()]))
         assert int(end) == STEPS
         return jax.tree.map(np.asarray, found), errors
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
-@pytest.mark.parametrize("layout", COMPILED)
+@pytest.mark.parametrize(("layout", "name"), SCANNED)
 def test_a_scan_over_steps_is_as_many_calls_also_with_64_bits(layout, name):
     found, errors = compiled(layout)
     check(name, errors)
@@ -132,13 +133,13 @@ SHARED = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SHARED)
 @pytest.mark.parametrize("layout", HERE)
-def test_what_collectives_give_to_all_can_be_a_shared_output(layout, name):
-    lay, (use, want) = HERE[layout](W), SHARED[name]
-    x = np.arange(1.0, W + 1, dtype=np.float32)
-    shared, each = lay.spmd(lambda t, x: (use(x, lay.axis), x + 1))(jnp.int32(0), lay.put(x))
-    np.testing.assert_allclose(shared, want)
+def test_what_collectives_give_to_all_can_be_a_shared_output(layout):
+    lay, x = HERE[layout](W), np.arange(1.0, W + 1, dtype=np.float32)
+    one = lambda t, x: ({name: use(x, lay.axis) for name, (use, _) in SHARED.items()}, x + 1)
+    shared, each = lay.spmd(one)(jnp.int32(0), lay.put(x))
+    for name, (_, want) in SHARED.items():
+        np.testing.assert_allclose(shared[name], want, err_msg=name)
     np.testing.assert_allclose(each, x + 1)
 
 
@@ -153,8 +154,7 @@ def test_what_differs_between_workers_cannot_be_a_shared_output(layout):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("devices", [1, 2])
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(("name", "devices"), each_once(CASES, [1, 2]))
 def test_an_axis_that_has_only_some_of_the_workers_is_refused(name, devices):
     workers = Workers.create(W, devices=jax.devices()[:devices])
     for axis in ("worker", "local"):

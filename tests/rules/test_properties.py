@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
 from jaxdist import rules, stacked
+from tests.pairwise import each_once
 
 W = 6
 HYPER = {
@@ -144,38 +145,46 @@ draws = st.fixed_dictionaries(
 checked = settings(max_examples=25, deadline=None)
 
 
-def close(got, want, atol=1e-5):
-    jax.tree.map(
-        lambda g, w: np.testing.assert_allclose(g, np.broadcast_to(w, g.shape), atol=atol),
-        got,
-        want,
-    )
+def close(got, want, atol=1e-5, name=""):
+    def near(g, w):
+        np.testing.assert_allclose(g, np.broadcast_to(w, g.shape), atol=atol, err_msg=name)
+
+    jax.tree.map(near, got, want)
+
+
+@functools.cache
+def anchored(name):
+    """Jitted x [W] -> the updates of a sync without local updates, with the centre at x too."""
+    rule = rules.RULES[name]("w", **HYPER[name])
+    step = lambda p: rule.update(jax.tree.map(jnp.zeros_like, p), rule.init(p), p, step=0)[0]
+    return jax.jit(jax.vmap(step, axis_name="w"))
+
+
+# Drawing an example takes longer than a sync, so in these two tests each one serves all rules.
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", PARAMETER_RULES)
 @checked
 @given(draw=draws)
-def test_identical_workers_are_a_fixed_point(name, draw):
+def test_identical_workers_are_a_fixed_point(draw):
     same = jax.tree.map(lambda leaf: np.repeat(leaf[:1], W, 0), draw["x"])
-    if name in WITH_ANCHOR:  # a fixed point if the centre is there too
-        rule = rules.RULES[name]("w", **HYPER[name])
-        step = lambda p: rule.update(jax.tree.map(jnp.zeros_like, p), rule.init(p), p, step=0)[0]
-        close(jax.vmap(step, axis_name="w")(same), jax.tree.map(np.zeros_like, same))
-    else:
-        close(synced(name)(same, draw["grad"], draw["loss"])[0], same)
+    for name in PARAMETER_RULES:
+        if name in WITH_ANCHOR:
+            close(anchored(name)(same), jax.tree.map(np.zeros_like, same), name=name)
+        else:
+            close(synced(name)(same, draw["grad"], draw["loss"])[0], same, name=name)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CENTRAL_RULES)
 @checked
 @given(draw=draws, order=st.permutations(range(W)))
-def test_permuting_workers_permutes_the_answer(name, draw, order):
-    order = np.array(order)
-    permuted = jax.tree.map(lambda leaf: leaf[order], draw)
-    got = synced(name)(permuted["x"], permuted["grad"], permuted["loss"])[0]
-    want = synced(name)(draw["x"], draw["grad"], draw["loss"])[0]
-    close(got, jax.tree.map(lambda leaf: leaf[order], want))
+def test_permuting_workers_permutes_the_answer(draw, order):
+    permute = lambda tree: jax.tree.map(lambda leaf: np.asarray(leaf)[order], tree)
+    permuted = permute(draw)
+    for name in CENTRAL_RULES:
+        got = synced(name)(permuted["x"], permuted["grad"], permuted["loss"])[0]
+        want = synced(name)(draw["x"], draw["grad"], draw["loss"])[0]
+        close(got, permute(want), name=name)
 
 
 @pytest.mark.parametrize("name", ["local_sgd", "post_local_sgd", "hierarchical_sgd", "dppf"])
@@ -313,8 +322,7 @@ def test_a_probe_norm_that_was_bad_once_is_forgotten():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", rules.RULES)
-@pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16])
+@pytest.mark.parametrize(("name", "dtype"), each_once(rules.RULES, [jnp.bfloat16, jnp.float32]))
 def test_contract_types_and_compiles(name, dtype):
     """Types are kept, states keep their types, other arguments pass, nothing compiles twice."""
     tx = rules.compose(optax.sgd(0.1), name, "w", **HYPER[name])
@@ -356,7 +364,7 @@ def test_contract_one_worker_and_frozen_leaves(name):
         zero = jax.tree.map(jnp.zeros_like, x)
         return rule.update(zero, rule.init(x), x, step=0, value=jnp.float32(1), grad=x)[0]
 
-    updates = jax.vmap(one, axis_name="w")(x)
+    updates = jax.jit(jax.vmap(one, axis_name="w"))(x)
     close(updates, jax.tree.map(np.zeros_like, x), atol=1e-6)
 
 

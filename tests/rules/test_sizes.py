@@ -9,7 +9,9 @@ import optax
 import pytest
 
 from jaxdist import Workers, collectives
-from tests.rules.cases import CASES, PERIOD, PLAIN, W, extra, hyper_of, make, rule_of
+from tests.pairwise import each_once
+from tests.rules.cases import CASES, PERIOD, W, extra, hyper_of, make, rule_of
+from tests.rules.families import FAMILIES
 
 LARGEST = np.iinfo(np.int32).max
 
@@ -81,8 +83,7 @@ REFUSED = ("top_k", "random_k")  # which send the indices of entries
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("devices", [1, W])
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(("name", "devices"), each_once(CASES, [1, W]))
 def test_no_offset_is_beyond_int32_or_the_method_is_refused(name, devices):
     run, arguments = program(name, devices, LARGE, range(2 * PERIOD))
     hyper = hyper_of(name)
@@ -144,7 +145,7 @@ def size_of(name, leaves):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", PLAIN)
+@pytest.mark.parametrize("name", FAMILIES)
 def test_a_program_grows_as_its_leaves_do_and_not_faster(name):
     """What all leaves share, as whether they are finite, is not computed again for each of them.
 

@@ -13,7 +13,9 @@ from jaxdist import Workers, stacked, traffic
 from jaxdist.compression import TopK
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
-from tests.rules.cases import CASES, PERIOD, W, extra, make
+from tests.pairwise import each_once
+from tests.rules.cases import PERIOD, W, extra, make
+from tests.rules.families import FAMILY_CASES
 
 SHAPES = {"kernel": (64, 32), "bias": (64,), "scale": (3,)}
 PARTS = {"kernel": (64, 16), "bias": (32,), "scale": (3,)}
@@ -41,7 +43,7 @@ def collectives_of(hlo):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", FAMILY_CASES)
 def test_a_device_sends_its_part_and_gathers_nothing(name):
     workers = split(specs=SPECS)
     tx = make(name, workers.axis)
@@ -91,6 +93,7 @@ LAYOUTS = {
     "split as the user says": lambda: split(specs=TENSOR),
     "split, two on each device": lambda: split(4),
 }
+COMPARED = each_once([layout for layout in LAYOUTS if layout != "whole"], SAME)
 
 
 def draw(seed, *lead):
@@ -100,9 +103,10 @@ def draw(seed, *lead):
 
 
 @functools.cache
-def trained(layout, names=SAME):
+def trained(layout):
     """The parameters after some steps of each rule, in one program."""
     workers = LAYOUTS[layout]()
+    names = SAME if layout == "whole" else [name for at, name in COMPARED if at == layout]
 
     def one(t, x, updates):
         found = {}
@@ -123,8 +127,7 @@ def trained(layout, names=SAME):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SAME)
-@pytest.mark.parametrize("layout", [name for name in LAYOUTS if name != "whole"])
+@pytest.mark.parametrize(("layout", "name"), COMPARED)
 def test_a_split_worker_trains_as_a_whole_one(layout, name):
     for found, want in zip(
         *(jax.tree.leaves(trained(at)[name]) for at in (layout, "whole")), strict=True

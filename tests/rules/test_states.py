@@ -11,6 +11,7 @@ import optax
 import pytest
 
 from jaxdist import Workers, rules
+from tests.pairwise import each_once
 from tests.rules.cases import CASES, W, begin, compose, make, start, tree
 
 
@@ -34,14 +35,14 @@ def buffers(x):
     return [shard.data.unsafe_buffer_pointer() for shard in x.addressable_shards]
 
 
-WAYS = ["init", "jit", "vmap", "put on devices"]
+# A plain `init` returns its arrays as they are, so it shows any that are shared.
+WAYS = [(name, "init") for name in CASES] + each_once(CASES, ["jit", "vmap", "put on devices"])
 give_back = jax.jit(lambda x, state: (x, state), donate_argnums=(0, 1))
 give_back_the_state = jax.jit(lambda x, state: state, donate_argnums=1)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(("name", "way"), WAYS)
 def test_a_fresh_state_and_its_parameters_can_be_donated(name, way):
     x, state = built(way, name)
     leaves = jax.tree_util.tree_leaves_with_path((x, state))

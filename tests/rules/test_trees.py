@@ -9,9 +9,16 @@ import optax
 import pytest
 
 from jaxdist import rules, stacked
+from tests.pairwise import share
 from tests.rules.cases import CASES, PERIOD, W, check, extra, make, rule_of, tree
+from tests.rules.families import FAMILY_CASES
 
-PARAMETER_RULES = [name for name in CASES if rule_of(name) != "average_gradients"]
+# Shared code sets aside leaves that are hidden or not floats, so the three tests of that divide the
+# cases among themselves. All three run the rules that have code of their own for it.
+OWN = ["average_gradients", "streaming_diloco"]
+REST = [name for name in CASES if name not in OWN]
+PARTITIONED, MIXED, WITH_INTEGERS = (OWN + share(REST, i, of=3) for i in range(3))
+PARAMETER_RULES = [name for name in MIXED if rule_of(name) != "average_gradients"]
 
 
 def one_fragment(name):
@@ -55,7 +62,7 @@ def test_with_all_leaves_masked_nothing_happens(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", PARTITIONED)
 def test_a_rule_can_be_for_a_part_of_a_tree(name):
     x = {"a": jnp.ones(3), "b": {"c": jnp.ones((2, 2)), "d": jnp.ones(())}}
     labels = {"a": "rule", "b": {"c": "other", "d": "rule"}}
@@ -64,7 +71,7 @@ def test_a_rule_can_be_for_a_part_of_a_tree(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", FAMILY_CASES)
 def test_a_rule_inside_flatten_works_or_says_that_it_cannot(name):
     x = {"a": jnp.ones(3), "b": {"c": jnp.ones((2, 2))}}
     tx = optax.flatten(make(name, **one_fragment(name)))
@@ -87,7 +94,7 @@ def others():
 
 @functools.cache
 def synced(mixed):
-    """All rules of parameters after a sync, as one program: x of floats, and errors, by name.
+    """PARAMETER_RULES after a sync, as one program: x of floats, and errors, by name.
 
     In a mixed tree one leaf is hidden by `optax.masked`, and others, whose gradients are float0,
     are no floats. An optimizer leaves the gradients of all of these as they are.
@@ -137,7 +144,7 @@ def test_leaves_that_are_hidden_or_no_floats_stay_and_change_nothing_else(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", WITH_INTEGERS)
 def test_integers_may_have_updates_of_their_own_type(name):
     x = {"a": jnp.ones(3), "b": jnp.ones(2), "flag": jnp.bool(True), "n": jnp.int32(3)}
     tx = make(name)

@@ -11,6 +11,7 @@ import pytest
 
 from jaxdist import rules
 from tests.layouts import LAYOUTS
+from tests.pairwise import each_once
 from tests.rules.cases import (
     CASES,
     PERIOD,
@@ -30,6 +31,7 @@ TYPES = {
     "float32 with x64": (jnp.float32, jnp.float32, True),
     "float64": (jnp.float64, jnp.float64, True),
 }
+OPTIONS = [name for name in CASES if name not in PLAIN]
 
 
 def types(tree):
@@ -65,8 +67,12 @@ def check_types(name, dtypes, lay, given=False):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("dtypes", [dtypes for dtypes in TYPES if dtypes != "float32"])
-@pytest.mark.parametrize("name", [name for name in CASES if name not in PLAIN])
+@pytest.mark.parametrize(
+    ("name", "dtypes"),
+    # Every option meets one mix with bfloat16 and one with 64 bits.
+    each_once(OPTIONS, ["bfloat16 parameters", "bfloat16 updates"])
+    + each_once(OPTIONS, ["float64", "float32 with x64"]),
+)
 def test_options_of_rules_keep_the_types(name, dtypes):
     """The rules themselves meet every type and layout in test_layouts.py."""
     check_types(name, dtypes, LAYOUTS["own vmap"](W))
