@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import jax
@@ -18,7 +17,7 @@ from jaxdist.training import train
 from tests.launch.test_launch import LAUNCH, ROOT, environment
 from tests.training.tiny_runs import saved
 
-STEPS, EVERY = 200, 25  # a few seconds in which to kill, once the first checkpoint is there
+STEPS, EVERY = 20, 10
 SECONDS = 240
 MARK = "TESTS_OF_JAXDIST"
 TRAIN = [
@@ -26,6 +25,28 @@ TRAIN = [
     *("--checkpoint_seconds", "0"),
     *("--eval_every", "0", "--checkpoint_every", str(EVERY), "--no-progress", "--workdir"),
 ]
+# `jaxdist train`, whose process 1 is killed once, three steps after the first checkpoint.
+KILLED_ONCE = f"""
+import itertools, os, shutil, signal, sys, time
+from pathlib import Path
+from jaxdist.cli.train import main
+from jaxdist.training import checkpoint, faults
+
+workdir, looks, requested = Path(sys.argv[-1]), itertools.count(1), faults.StopSignal.requested
+before = workdir.with_name("before.jsonl")
+
+def look(self):
+    if next(looks) == {EVERY + 3}:
+        while not checkpoint.steps_in(workdir / "checkpoints"):  # it is saved in the background
+            time.sleep(0.01)
+        shutil.copy(workdir / "metrics.jsonl", before)
+        os.kill(os.getpid(), signal.SIGKILL)
+    return requested(self)
+
+if os.environ["JAX_PROCESS_ID"] == "1" and not before.exists():
+    faults.StopSignal.requested = look
+main()
+"""
 
 pytestmark = [
     pytest.mark.slow,
@@ -49,8 +70,8 @@ def descendants(mark):
 @contextlib.contextmanager
 def launched(mark, workdir):
     """A launcher of two processes that train; nothing with its mark is left at the end."""
-    command = [sys.executable, "-m", "experiments.train", *TRAIN, workdir]
-    options = ["--processes", "2", "--restarts", "1"]
+    command = [sys.executable, "-c", KILLED_ONCE, *TRAIN, workdir]
+    options = ["--processes", "2", "--restarts", "1", "--grace", "0"]
     variables = {"JAX_PLATFORMS": "cpu", "XLA_FLAGS": os.environ["XLA_FLAGS"]}
     launcher = subprocess.Popen(
         [*LAUNCH, *options, "--", *command],
@@ -70,13 +91,6 @@ def launched(mark, workdir):
         launcher.communicate()
 
 
-def complete(workdir):
-    """The steps of the checkpoints that are whole."""
-    folder = workdir / "checkpoints"
-    names = [path.name for path in folder.iterdir()] if folder.exists() else []
-    return sorted(int(name) for name in names if name.isdigit())
-
-
 def lines(workdir):
     return (workdir / "metrics.jsonl").read_text().splitlines()
 
@@ -91,15 +105,6 @@ def test_a_killed_process_costs_nothing_but_time(tmp_path):
     """SIGKILL after the first checkpoint: restarted from the last one, to the same end."""
     one, two = tmp_path / "one", tmp_path / "two"
     with launched(str(two), two) as launcher:
-        deadline = time.monotonic() + SECONDS
-        while not complete(two):
-            assert launcher.poll() is None, launcher.communicate()
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
-        running = descendants(str(two))
-        (victim,) = [p for p, environ in running.items() if environ.get("JAX_PROCESS_ID") == "1"]
-        os.kill(victim, signal.SIGKILL)
-        before = lines(two)[:EVERY]
         output, errors = launcher.communicate(timeout=SECONDS)
         assert launcher.returncode == 0, output + errors
         assert not descendants(str(two))
@@ -109,6 +114,7 @@ def test_a_killed_process_costs_nothing_but_time(tmp_path):
     assert of_launcher[0] == "launch: process 1 was killed by SIGKILL"
     assert of_launcher[-1] == "launch: restart 1 of 1 in 1 s"
 
+    before = (tmp_path / "before.jsonl").read_text().splitlines()[:EVERY]
     assert lines(two)[:EVERY] == before  # so it did not start anew
     steps = [line["step"] for line in told(two) if "loss" in line]
     assert steps == list(range(1, STEPS + 1))
