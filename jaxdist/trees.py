@@ -38,7 +38,8 @@ def wide(tree: Tree) -> Tree:
     """The tree in float32 or wider."""
 
     def one(x):
-        return lax.convert_element_type(x, jnp.promote_types(x.dtype, jnp.float32))
+        wider = jnp.promote_types(x.dtype, jnp.float32)
+        return lax.convert_element_type(x, jax.dtypes.canonicalize_dtype(wider))
 
     return jax.tree.map(one, tree)
 

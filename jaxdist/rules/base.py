@@ -187,7 +187,7 @@ def rule(
     ):
         if params is None:
             raise ValueError("params=None: allowed for a rule is tx.update(updates, state, params)")
-        order.check_update(state)
+        order.check_update(state, [sync[0] for sync in syncs if not isinstance(sync, Launch)])
         does = parts(only)
         given, before, step = updates, state, current(step, state.count)
         seen: Callable[..., Any] = lambda tree, name: (

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+import jax
 import numpy as np
 
 CONCENTRATED = (
@@ -11,6 +12,17 @@ CONCENTRATED = (
     "easy data have the smallest gradients. Set the rule's temperature=4 and strength=1, or use "
     "local_sgd"
 )
+SAME_NOISE = (
+    "several workers hold the same key in optax's differentially private aggregation, so they add "
+    "the same noise, which cancels in the difference of their updates. Give each worker its own "
+    "key: state = optax.tree.set(state, rng_key=jax.random.split(key, number_of_workers))"
+)
+
+
+def shares_noise(keys: jax.Array) -> bool:
+    """Whether two of the workers' PRNG keys, `[W]` on this host, are equal."""
+    rows = np.asarray(jax.random.key_data(keys))
+    return rows.ndim == 2 and len(np.unique(rows, axis=0)) < len(rows)
 
 
 def effective_workers(weights: Any) -> np.ndarray:

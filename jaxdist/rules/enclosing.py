@@ -9,7 +9,7 @@ changes.
 import inspect
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from types import FrameType
+from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
 import optax
@@ -31,11 +31,13 @@ class Surroundings(NamedTuple):
         wrappers: the names of the optax functions and classes around it, innermost first.
         before: the stages of enclosing chains that have already run.
         after: the stages of enclosing chains that are still to run.
+        lookaheads: the `sync_period` of each `optax.lookahead` around it.
     """
 
     wrappers: list[str]
     before: list[Stage]
     after: list[Stage]
+    lookaheads: list[int]
 
 
 def surroundings() -> Surroundings:
@@ -44,7 +46,7 @@ def surroundings() -> Surroundings:
     `MultiSteps` with one micro-step is omitted. So are chains outside a mask, because their other
     stages may act on other parameters.
     """
-    found = Surroundings([], [], [])
+    found = Surroundings([], [], [], [])
     for frame in _frames():
         if _package(frame) != "optax":
             continue
@@ -52,6 +54,8 @@ def surroundings() -> Surroundings:
         if name == "MultiSteps" and not _accumulates(variables):
             continue
         found.wrappers.append(name)
+        if name == "lookahead" and isinstance(period := variables.get("sync_period"), int):
+            found.lookaheads.append(period)
         if name in ("chain", "named_chain") and "masked" not in found.wrappers:
             stages, running = _stages(variables), len(variables.get("new_state", ()))
             found.before.extend(stages[:running])
@@ -70,17 +74,30 @@ def names(update: Any, *, masked: bool = True) -> set[str]:
         >>> sorted(names(optax.chain(optax.clip(1.0), optax.trace(0.9)).update))
         ['chain', 'clip', 'trace', 'with_extra_args_support']
     """
-    if not inspect.isfunction(update):
-        return set()
-    name = update.__qualname__.partition(".")[0]
+    return {each.__qualname__.partition(".")[0] for each in _built_from(update, masked)}
+
+
+def sam_cycles(update: Any) -> list[int]:
+    """The `sync_period` of each `optax.contrib.sam` without `opaque_mode` in an `update`."""
+    found = [f for f in _built_from(update, True) if f.__name__ == "transparent_update_fn"]
+    periods = (inspect.getclosurevars(f).nonlocals.get("sync_period") for f in found)
+    return [period for period in periods if isinstance(period, int)]
+
+
+def _built_from(update: Any, masked: bool) -> Iterator[FunctionType]:
+    """An `update` function of optax or jaxdist, and all those that it calls."""
+    if not isinstance(update, FunctionType):
+        return
     if update.__module__.partition(".")[0] not in ("optax", "jaxdist"):
-        return set()
-    if name in ("masked", "partition") and not masked:
-        return set()
+        return
+    if update.__qualname__.partition(".")[0] in ("masked", "partition") and not masked:
+        return
+    yield update
     variables = inspect.getclosurevars(update).nonlocals
     inner = [*variables.get("update_fns", ())]
     inner += [v.update for v in variables.values() if isinstance(v, optax.GradientTransformation)]
-    return {name}.union(*(names(each, masked=masked) for each in inner))
+    for each in inner:
+        yield from _built_from(each, masked)
 
 
 def warn(message: str) -> None:

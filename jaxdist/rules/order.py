@@ -1,13 +1,15 @@
 """Warnings about transformations that undo or distort a sync, given where they stand."""
 
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import jax
+import numpy as np
 import optax
 
 from jaxdist.rules import enclosing
+from jaxdist.traffic import Due
 
 RESCALING = ("scale", "clip", "add_", "trace", "ema", "apply_every", "reduce_on_plateau")
 """Prefixes of the names of optax transformations that change the size of an update."""
@@ -17,6 +19,23 @@ _OWN_COPY = {
     optax.contrib.COCOBState: "COCOB",
     optax.contrib.MadgradState: "MADGRAD",
 }
+_OWN_RATE = {
+    optax.contrib.ProdigyState: "Prodigy",
+    optax.contrib.DoWGState: "DoWG",
+    optax.contrib.MechanicState: "mechanize",
+}
+_LOOKAHEAD = (
+    "optax.lookahead(sync_period={0}) is around a rule, and resets the parameters at steps on "
+    "which the rule does not sync, which partly undoes the syncs. Make sync_period a multiple of "
+    "the rule's period, or wrap only the optimizer"
+)
+_SAM_CYCLE = (
+    "optax.contrib.sam(sync_period={0}) comes before a rule that syncs in the middle of SAM's "
+    "cycle, and SAM then undoes the sync. Make the rule's period a multiple of {0}, or set "
+    "opaque_mode=True"
+)
+_STEPS = np.arange(2**16)
+"""The steps at which the schedules of a rule and a wrapper are compared."""
 _AFTER = (
     "a transformation comes after a rule, so that workers will not agree on the parameters;"
     " a rule goes last in a chain: optax.chain(optimizer, rule), as rules.compose does"
@@ -75,7 +94,8 @@ def check_order(state: optax.OptState) -> None:
     Warns:
         UserWarning: if a transformation comes after a rule; if `MultiSteps`, `apply_if_finite`,
             `schedule_free` or `mechanize` is around a rule; or if the optimizer before a rule
-            recomputes the parameters from its own state (schedule-free, COCOB, MADGRAD).
+            recomputes the parameters from its own state (schedule-free, COCOB, MADGRAD) or tunes
+            a learning rate for each worker that biases the average (Prodigy, DoWG, `mechanize`).
 
     Example:
         >>> import warnings, jax.numpy as jnp, jaxdist, optax
@@ -90,11 +110,12 @@ def check_order(state: optax.OptState) -> None:
         enclosing.warn(problem)
 
 
-def check_update(state: optax.OptState) -> None:
+def check_update(state: optax.OptState, syncs: Sequence[Due | None] = ()) -> None:
     """Warns about the transformations around the rule whose `update` is running.
 
     Args:
         state: the rule's own state.
+        syncs: when each of its syncs is due; None for every step.
     """
     around, last = enclosing.surroundings(), getattr(state, "last", True)
     problems = [
@@ -104,11 +125,29 @@ def check_update(state: optax.OptState) -> None:
     ]
     if last:
         problems += _own_copies([stage.state for stage in around.before])
+        problems += _misaligned(around, syncs)
         later = (n for stage in around.after for n in enclosing.names(stage.update, masked=False))
         if any(name.startswith(RESCALING) for name in later):
             problems.append(_AFTER)
     for problem in dict.fromkeys(problems):
         enclosing.warn(problem)
+
+
+def _misaligned(around: enclosing.Surroundings, syncs: Sequence[Due | None]) -> Iterator[str]:
+    """A warning for each wrapper whose own cycle does not line up with the rule's syncs."""
+    cycles = [n for stage in around.before for n in enclosing.sam_cycles(stage.update)]
+    if not syncs or not (cycles or around.lookaheads):
+        return
+    due = np.zeros(len(_STEPS), bool)
+    with jax.ensure_compile_time_eval():
+        for sync in syncs:
+            due |= True if sync is None else np.asarray(sync(_STEPS))
+    for period in around.lookaheads:
+        if not due[period - 1 :: period].all():
+            yield _LOOKAHEAD.format(period)
+    for period in cycles:
+        if (due & ((_STEPS + 1) % period != 0)).any():
+            yield _SAM_CYCLE.format(period)
 
 
 def _problems(state: Any) -> Iterator[str]:
@@ -130,11 +169,17 @@ def _problems(state: Any) -> Iterator[str]:
 
 
 def _own_copies(state: Any) -> Iterator[str]:
-    """A warning for each optimizer in this state that would undo a sync."""
+    """A warning for each optimizer in this state that would undo or bias a sync."""
     if name := _OWN_COPY.get(type(state)):
         yield (
             f"{name} comes before a rule. It recomputes the parameters from its own state, which "
             f"is not synced, so each worker undoes the syncs. {_REMEDY}"
+        )
+    elif name := _OWN_RATE.get(type(state)):
+        yield (
+            f"{name} comes before a rule and tunes a separate learning rate on each worker. If the "
+            f"workers' data differ, their average can end far from the common optimum. Use the "
+            f"rule 'average_gradients', or an optimizer with a fixed learning rate"
         )
     elif type(state).__name__ != "ResetEveryState":  # which restarts from the synced parameters
         for part in _parts(state):

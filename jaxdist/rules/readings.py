@@ -27,8 +27,9 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
     Warns:
         UserWarning: if a transformation comes after a rule, or `optax.MultiSteps` is around one.
             For a stacked state outside `jit`, also if the GRAWA weights have concentrated on a few
-            workers, or if workers started from different parameters and the rule cannot bring them
-            together. These two checks are skipped for states that span several hosts.
+            workers, if workers started from different parameters and the rule cannot bring them
+            together, or if they add the same DP-SGD noise. These checks are skipped for states that
+            span several hosts.
     """
     check_order(state)
     values = {}
@@ -44,6 +45,10 @@ def metrics(state: optax.OptState) -> dict[str, jax.Array]:
     stacked = [r for r in _rules(state) if _on_this_host(r) and np.ndim(r.count) == 1]
     if any(map(agreement.started_apart, stacked)):
         warnings.warn(agreement.DIFFERENT_STARTS, stacklevel=2)
+    is_private = lambda x: isinstance(x, optax.contrib.DifferentiallyPrivateAggregateState)
+    keys = [x.rng_key for x in jax.tree.leaves(state, is_leaf=is_private) if is_private(x)]
+    if _on_this_host(keys) and any(map(diagnostics.shares_noise, keys)):
+        warnings.warn(diagnostics.SAME_NOISE, stacklevel=2)
     return values
 
 

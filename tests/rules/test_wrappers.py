@@ -230,20 +230,50 @@ def test_an_optimizer_that_undoes_syncs_is_reported_early_and_the_remedy_works(n
     assert kept(workers(name, reset)) == pytest.approx(1, abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mechanize", "prodigy", "dowg"])
-def test_averaged_gradients_remove_the_bias_of_tuned_learning_rates(name):
+def test_tuned_learning_rates_bias_the_average_unless_gradients_are_averaged(name):
+    right, warned = caught(ends_at_3, workers(name, optax.chain(local(name), RULE)))
+    assert not right
+    assert "separate learning rate" in warned[0]
     assert ends_at_3(workers(name, rules.compose(local(name), "average_gradients", "w")))
 
 
-@pytest.mark.parametrize(("length", "expected"), [(2, True), (3, False)])
-def test_transparent_sam_keeps_only_syncs_at_the_end_of_its_cycle(length, expected):
-    tx = optax.chain(contrib.sam(SGD, optax.sgd(0.01), sync_period=length), RULE)
-    assert (abs(kept(workers("sam", tx)) - 1) < 0.01) == expected
+@pytest.mark.parametrize(("length", "aligned"), [(2, True), (3, False)])
+def test_transparent_sam_keeps_only_syncs_at_the_end_of_its_cycle(length, aligned):
+    sam = contrib.sam(SGD, optax.sgd(0.01), sync_period=length)
+    tx = rules.compose(optax.chain(optax.identity(), sam), "local_sgd", "w", period=PERIOD)
+    share, warned = caught(kept, workers("sam", tx))
+    assert (abs(share - 1) < 0.01) == aligned
+    assert ["middle of SAM's cycle" in message for message in warned] == [True] * (not aligned)
 
 
-def test_lookahead_around_a_rule_undoes_syncs_within_its_cycle():
+def test_lookahead_around_a_rule_undoes_syncs_within_its_cycle_and_is_reported():
     tx = optax.lookahead(optax.chain(SGD, RULE), PERIOD + 1, 0.5)
-    assert kept(workers("lookahead", tx)) == pytest.approx(0.5, abs=0.01)
+    with pytest.warns(UserWarning, match=r"lookahead\(sync_period=5\)"):
+        assert kept(workers("lookahead", tx)) == pytest.approx(0.5, abs=0.01)
+
+
+@pytest.mark.parametrize("rule", ["diloco", "mgrawa", "dpsgd", "lasgd"])
+def test_other_rules_report_a_misaligned_cycle_too(rule):
+    sam = contrib.sam(SGD, optax.sgd(0.01), sync_period=3)
+    with pytest.warns(UserWarning, match="middle of SAM's cycle"):
+        workers("sam", rules.compose(sam, rule, "w", period=PERIOD)).trace(OPTIMA, 1, 1)
+
+
+def test_workers_that_add_the_same_private_noise_are_reported_and_the_remedy_works():
+    tx = rules.compose(contrib.dpsgd(0.02, 1.0, 1.0, 0), "local_sgd", "w")
+    state = jax.vmap(tx.init)(jnp.zeros((3, 2)))
+    with pytest.warns(UserWarning, match="the same noise"):
+        rules.metrics(state)
+    state = optax.tree.set(state, rng_key=jax.random.split(jax.random.key(0), 3))
+    assert caught(rules.metrics, state)[1] == []
+    assert caught(rules.metrics, tx.init(jnp.zeros(2)))[1] == []
+
+
+def test_numpy_parameters_in_double_precision_are_accepted():
+    state = rules.diloco("w").init({"x": np.ones(2)})
+    assert {x.dtype for x in jax.tree.leaves(state)} <= {np.dtype("float32"), np.dtype("int32")}
 
 
 AVERAGE = rules.average_gradients("w")
