@@ -24,13 +24,11 @@ class _Static:
 
 def hide(tree: Tree) -> Tree:
     """Moves the non-array leaves of Equinox modules into the tree's structure."""
-    module = getattr(sys.modules.get("equinox"), "Module", None)
-    if module is None:
+    if "equinox" not in sys.modules:
         return tree
     leaf = lambda x: x if hasattr(x, "shape") and hasattr(x, "dtype") else _Static(x, type(x))
-    is_module = lambda x: isinstance(x, module)
-    node = lambda x: jax.tree.map(leaf, x) if is_module(x) else x
-    return jax.tree.map(node, tree, is_leaf=is_module)
+    node = lambda x: jax.tree.map(leaf, x) if _is_module(x) else x
+    return jax.tree.map(node, tree, is_leaf=_is_module)
 
 
 def show(tree: Tree) -> Tree:
@@ -51,6 +49,12 @@ def with_arrays(tree: Tree, new: Tree) -> Tree:
     return jax.tree.map(choose, hide(tree), new, is_leaf=_is_static)
 
 
+def in_module(tree: Tree) -> list[bool]:
+    """For each leaf, whether an Equinox module holds it."""
+    nodes = jax.tree.leaves(tree, is_leaf=_is_module)
+    return [_is_module(node) for node in nodes for _ in jax.tree.leaves(node)]
+
+
 def filtered(fn: Callable) -> Callable:
     """Lets a function of trees of arrays take and return Equinox modules."""
 
@@ -60,6 +64,10 @@ def filtered(fn: Callable) -> Callable:
         return show(fn(*args, **kwargs))
 
     return call
+
+
+def _is_module(x: Any) -> bool:
+    return isinstance(x, getattr(sys.modules.get("equinox"), "Module", ()))
 
 
 def _is_static(x: Any) -> bool:

@@ -2,12 +2,12 @@
 
 import dataclasses
 import functools
-import sys
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 
+from jaxdist import _equinox
 from jaxdist.trees import Tree
 
 
@@ -48,7 +48,7 @@ def split(tree: Tree) -> tuple[Tree, Fixed]:
     """
     leaves, structure = jax.tree.flatten(tree)
     params, arrays, static = [], [], []
-    for leaf, setting in zip(leaves, _in_equinox(tree), strict=True):
+    for leaf, setting in zip(leaves, _equinox.in_module(tree), strict=True):
         x = jnp.asarray(leaf) if isinstance(leaf, float | complex) and not setting else leaf
         varies = _is_array(x) and jnp.issubdtype(x.dtype, jnp.inexact)
         params.append(x if varies else None)
@@ -68,7 +68,7 @@ def hold(tree: Tree) -> Fixed:
     pairs = [
         (x, None) if _is_array(x) or (isinstance(x, int | float | complex) and not setting)
         else (None, x)
-        for x, setting in zip(leaves, _in_equinox(tree), strict=True)
+        for x, setting in zip(leaves, _equinox.in_module(tree), strict=True)
     ]  # fmt: skip
     return Fixed(tuple(a for a, _ in pairs), tuple(b for _, b in pairs), structure)
 
@@ -86,10 +86,3 @@ def unboxed_paths(tree: Tree) -> list[tuple[Any, ...]]:
 
 def _is_array(x: Any) -> bool:
     return hasattr(x, "dtype") and hasattr(x, "shape") and not isinstance(x, type)
-
-
-def _in_equinox(tree: Tree) -> list[bool]:
-    """For each leaf, whether an Equinox module holds it."""
-    module = getattr(sys.modules.get("equinox"), "Module", ())
-    nodes = jax.tree.leaves(tree, is_leaf=lambda node: isinstance(node, module))
-    return [isinstance(node, module) for node in nodes for _ in jax.tree.leaves(node)]
