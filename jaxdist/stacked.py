@@ -2,22 +2,29 @@
 
 Plain functions of arrays, for use outside the per-worker code: inside `jit`, in evaluation, in a
 notebook. Each is one compiled program, also where it is called as it is; on a mesh XLA adds the
-communication that it needs. The leaves of an Equinox module that are not arrays, such as activation
-functions and dropout rates, are shared by all workers and pass through unchanged.
+communication that it needs, and no device gathers the workers of the others unless the result
+holds them all, as that of `unstack` does. The leaves of an Equinox module that are not arrays, such
+as activation functions and dropout rates, are shared by all workers and pass through unchanged.
 """
 
 import functools
+import math
+import operator
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
 import jax.numpy as jnp
+from jax import lax
+from jax.sharding import NamedSharding, PartitionSpec
 
 from jaxdist._equinox import filtered, hide
 from jaxdist.checks import check_integer
-from jaxdist.trees import check_alike, wide
+from jaxdist.trees import check_alike, once, wide
 
 Tree = Any
+
+_LARGE = 2**18  # numbers in a row from which a leaf is reduced on its own, see `in_turn`
 
 
 def _one_program(*static: str) -> Callable[[Callable], Callable]:
@@ -113,20 +120,22 @@ def finite(tree: Tree) -> jax.Array:
     Integers, booleans and random keys are always finite.
     """
     num = num_workers(tree)
-    ok = [
-        jnp.isfinite(x).all(tuple(range(1, x.ndim))) if _is_number(x) else jnp.ones(num, bool)
-        for x in jax.tree.leaves(tree)
-    ]
+    one = lambda x: jnp.isfinite(x).all(tuple(range(1, x.ndim)))
+    ok = [in_turn(one, x) if _is_number(x) else jnp.ones(num, bool) for x in jax.tree.leaves(tree)]
     return jnp.stack(ok).all(0)
 
 
 @_one_program()
-def mean(tree: Tree) -> Tree:
+def mean(tree: Tree, among: jax.Array | None = None) -> Tree:
     """The uniform mean of the workers, leaving out any that is not finite.
 
     xbar = mean of x_i over finite workers; NaN where no worker is finite. Sums are in float32 or
     wider, the result has the leaves' types. Of leaves that have no mean (integers, booleans, random
     keys) it is what the first finite worker has.
+
+    Args:
+        tree: leaves `[W, ...]`.
+        among: the workers to consider, `[W]` bool; None for all.
 
     Example:
         >>> import jax.numpy as jnp
@@ -134,9 +143,9 @@ def mean(tree: Tree) -> Tree:
         >>> {name: x.tolist() for name, x in mean(tree).items()}
         {'n': 0, 'w': [2.0, 3.0]}
     """
-    ok = finite(tree)
-    first = jnp.argmax(ok)
-    return jax.tree.map(lambda x: _mean(x, ok) if _is_number(x) else x[first], tree)
+    ok = _counted(tree, among)
+    one = lambda x: _mean(x, ok) if _is_number(x) else _row(x, jnp.argmax(ok))
+    return jax.tree.map(functools.partial(in_turn, one), tree)
 
 
 @_one_program()
@@ -159,16 +168,21 @@ def consensus_distance(tree: Tree) -> jax.Array:
         center = x.sum(0, keepdims=True) / ok.sum()
         return jnp.where(rows, _square(x - center), 0).sum()
 
-    total = sum(map(one, filter(_is_number, jax.tree.leaves(tree))), start=jnp.float32(0))
+    squares = [in_turn(one, x) for x in jax.tree.leaves(tree) if _is_number(x)]
+    total = sum(squares, start=jnp.float32(0))
     return jnp.sqrt(total / ok.sum())
 
 
 @_one_program()
-def typical(tree: Tree) -> Tree:
+def typical(tree: Tree, among: jax.Array | None = None) -> Tree:
     """What stands for all workers that are finite: one tree, leaves `[...]`.
 
     Where they all have the same it is that, to the last bit; where they differ, their mean; of what
     is no float, that of the first of them.
+
+    Args:
+        tree: leaves `[W, ...]`.
+        among: the workers to consider, `[W]` bool; None for all.
 
     Example:
         >>> import jax.numpy as jnp
@@ -176,16 +190,16 @@ def typical(tree: Tree) -> Tree:
         >>> {name: x.item() for name, x in typical(tree).items()}
         {'count': 7, 'w': 2.0}
     """
-    ok = finite(tree)
-    first = jnp.argmax(ok)
+    ok = _counted(tree, among)
 
     def one(x):
+        first = _row(x, jnp.argmax(ok))
         if not _is_number(x):
-            return x[first]
-        shared = (~_rows(ok, x) | (x == x[first][None])).all(0)
-        return jnp.where(shared, x[first], _mean(x, ok))
+            return first
+        shared = (~_rows(ok, x) | (x == first[None])).all(0)
+        return jnp.where(shared, first, _mean(x, ok))
 
-    return jax.tree.map(one, tree)
+    return jax.tree.map(functools.partial(in_turn, one), tree)
 
 
 def resize(tree: Tree, num: int, new: Tree | None = None) -> Tree:
@@ -216,12 +230,12 @@ def _stack(trees: list[Tree]) -> Tree:
 
 @_one_program()
 def _unstack(tree: Tree) -> list[Tree]:
-    return [_worker(tree, i) for i in range(num_workers(tree))]
+    return [jax.tree.map(operator.itemgetter(i), tree) for i in range(num_workers(tree))]
 
 
 @_one_program()
 def _worker(tree: Tree, i: jax.Array) -> Tree:
-    return jax.tree.map(lambda x: x[i], tree)
+    return jax.tree.map(lambda x: in_turn(lambda x: _row(x, i), x), tree)
 
 
 @_one_program("num")
@@ -232,11 +246,62 @@ def _replicate(tree: Tree, num: int) -> Tree:
 @_one_program("num")
 def _resize(tree: Tree, new: Tree | None, num: int) -> Tree:
     order = jnp.argsort(~finite(tree), stable=True)
-    kept = jax.tree.map(lambda x: x[order[:num]], tree)
     if (extra := num - num_workers(tree)) <= 0:
-        return kept
-    new = hide(replicate(typical(tree) if new is None else new, extra))
-    return jax.tree.map(lambda x, n: jnp.concatenate([x, n]), kept, new)
+        return jax.tree.map(lambda x: _taken(x, order[:num]), tree)
+    new = hide(typical(tree) if new is None else new)
+    return jax.tree.map(lambda x, n: _taken(x, order, n, extra), tree, new)
+
+
+def _taken(
+    x: jax.Array, order: jax.Array, new: jax.Array | None = None, extra: int = 0
+) -> jax.Array:
+    """`x[order]`, followed by `extra` copies of `new`; across devices, one row at a time."""
+    num, mesh = len(order) + extra, jax.typeof(x).sharding.mesh
+    if mesh.size <= 1:
+        return x[order] if new is None else jnp.concatenate([x[order], _replicate(new, num=extra)])
+    start = jnp.broadcast_to(_row(x, order[0]) if new is None else new, (num, *x.shape[1:]))
+    if "worker" in mesh.auto_axes and num % mesh.shape["worker"] == 0:
+        spec = PartitionSpec("worker", *[PartitionSpec.UNCONSTRAINED] * (x.ndim - 1))
+        start = lax.with_sharding_constraint(start, NamedSharding(mesh, spec))
+
+    def put(i, out):
+        return jnp.where(_rows(jnp.arange(num) == i, x), _row(x, order[i])[None], out)
+
+    return lax.fori_loop(0, len(order), put, start.astype(jnp.result_type(x, start)))
+
+
+def _row(x: jax.Array, i: jax.Array) -> jax.Array:
+    """`x[i]`; across devices a masked sum, because XLA gathers all rows for a traced index."""
+    if jax.typeof(x).sharding.mesh.size <= 1:
+        return x[i]
+    if jnp.issubdtype(x.dtype, jax.dtypes.prng_key):
+        data = _row(jax.random.key_data(x), i)
+        return jax.random.wrap_key_data(data, impl=jax.random.key_impl(x))
+    rows = jnp.arange(len(x))
+    masked = jnp.where(_rows(rows == rows[i], x), x, jnp.zeros((), x.dtype))
+    return masked.any(0) if x.dtype == bool else masked.sum(0, dtype=x.dtype)
+
+
+def in_turn(fn: Callable[[jax.Array], jax.Array], x: jax.Array) -> jax.Array:
+    """`fn(x)`; for a large leaf on several devices, finished before the next leaf is begun.
+
+    XLA's CPU compiler would otherwise hold the intermediate arrays of all leaves at the same time.
+    """
+    is_large = jax.typeof(x).sharding.mesh.size > 1 and math.prod(x.shape[1:]) >= _LARGE
+    return once(fn, x) if is_large else fn(x)
+
+
+def _counted(tree: Tree, among: jax.Array | None) -> jax.Array:
+    """The workers that are finite and `among` those to consider."""
+    ok = finite(tree)
+    if among is None:
+        return ok
+    if jnp.shape(among) != ok.shape or jnp.result_type(among) != jnp.bool_:
+        raise ValueError(
+            f"among has shape {list(jnp.shape(among))} and type {jnp.result_type(among)}: expected "
+            f"one bool for each of the {len(ok)} workers"
+        )
+    return ok & among
 
 
 def _mean(x: jax.Array, ok: jax.Array) -> jax.Array:
