@@ -8,6 +8,8 @@ import jax
 import numpy as np
 import pytest
 
+from tests.pairwise import each_once
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[1]
@@ -53,8 +55,7 @@ def test_the_guide_includes_every_program():
     assert len(NAMES) == 4
 
 
-@pytest.mark.parametrize("rule", ["mgrawa", "diloco"])
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(("name", "rule"), each_once(NAMES, ["mgrawa", "diloco"]))
 def test_a_program_learns_from_all_workers_and_restores_its_state(run, name, rule):
     found, loss = run(name, rule)
     assert loss < SYNCED

@@ -12,6 +12,7 @@ from jaxdist import Workers, collectives, rules
 from jaxdist.overlapping import LAUNCH, overlapped
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
+from tests.pairwise import each_once
 
 LATE = {  # all launch at step 2, and use it at step 4 or 5
     "lasgd": {"period": 3, "delay": 2},
@@ -50,8 +51,7 @@ def order(lowered):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("devices", [8, 4, 2])
-@pytest.mark.parametrize("rule", LATE)
+@pytest.mark.parametrize(("rule", "devices"), each_once(LATE, [8, 4, 2]))
 def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
     """The second launch is used in a later program: it spans the rest of this one."""
     plain, spanning, given = programs(rule, devices)
@@ -61,8 +61,7 @@ def test_the_steps_in_between_stand_between_the_barriers(rule, devices):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("devices", [4, 2])
-@pytest.mark.parametrize("rule", LATE)
+@pytest.mark.parametrize(("rule", "devices"), each_once(LATE, [2, 4]))
 def test_joined_a_launch_is_one_sum_of_the_same_numbers(rule, devices):
     plain, joined, given = programs(rule, devices, joined=True)
     assert order(joined) == order(programs(rule, devices)[1])

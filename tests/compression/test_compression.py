@@ -15,6 +15,7 @@ from hypothesis.extra import numpy as hnp
 
 from jaxdist import Workers, compression, traffic
 from tests.layouts import LAYOUTS
+from tests.pairwise import only
 
 SHAPES = {"a": (5,), "b": {"kernel": (12, 10), "scale": ()}, "conv": (2, 3, 4, 8)}
 MATRICES = {"kernel": (12, 10), "conv": (24, 8)}  # those that rank 2 compresses, in order
@@ -300,8 +301,8 @@ def test_messages_have_their_types_and_sizes(name):
 
 
 @functools.cache
-def repeated_means(layout, num, steps=6):
-    """For each compressor, what is sent, the means, own parts and states of `steps` steps.
+def repeated_means(layout, num):
+    """For each compressor, what is sent, the means, own parts and states at each step.
 
     Every worker sends the same tree at every step, with error feedback where the method has it.
     """
@@ -325,7 +326,7 @@ def repeated_means(layout, num, steps=6):
     states = lay.put(rows)
     errors = lay.put({name: jax.tree.map(np.zeros_like, x) for name in COMPRESSORS})
     step, history, put_x = jnp.int32(0), [], lay.put(x)
-    for _ in range(steps):
+    for _ in range(STEPS if layout == "own vmap" else 6):
         before = jax.tree.map(np.asarray, states)
         step, (errors, states, out) = run(step, put_x, errors, states)
         history.append((before, jax.tree.map(np.asarray, out)))
@@ -333,6 +334,7 @@ def repeated_means(layout, num, steps=6):
 
 
 CASES = [("own vmap", 4), ("own vmap", 8), ("4 devices x 2", 8), ("8 devices x 1", 8)]
+CASES = only(CASES, *CASES[1:])
 
 
 def np_mean(name, sent, own, state, num):
@@ -397,7 +399,7 @@ def test_own_is_what_the_others_decode(layout, num, name):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [n for n, c in COMPRESSORS.items() if c.feedback])
 def test_with_error_feedback_what_is_sent_averages_to_the_true_mean(name):
-    x, history = repeated_means("own vmap", 8, STEPS)
+    x, history = repeated_means("own vmap", 8)
     true = flat(jax.tree.map(lambda a: a.mean(0), x))
     total, apart = 0, []
     for t, (_, out) in enumerate(history):

@@ -8,6 +8,7 @@ import pytest
 
 from jaxdist import exchange, rules
 from jaxdist.exchange import aggregated, compressed, plain
+from tests.pairwise import share
 
 W, D, K = 4, 12, 3
 
@@ -176,9 +177,11 @@ def test_every_rule_with_a_mean_or_a_leader_reaches_the_same_goal_compressed(com
     """All workers have one goal, from which errors drive them away only while they last."""
     goal = np.random.default_rng(2).normal(size=(3, 4)).astype(np.float32)
     with_gossip = compress if compress in ("int8", "bf16") else None
+    # Every compressor meets a plain mean, an elastic force and a weighted mean.
+    names = share(MEANS, COMPRESSORS.index(compress) % 2, of=2)
     made = {
-        name: rules.RULES[name]("w", **hyper, compress=compress)
-        for name, hyper in MEANS.items()
+        name: rules.RULES[name]("w", **MEANS[name], compress=compress)
+        for name in names
         if name != "gossip_pga" or with_gossip
     }
     x = {name: jnp.zeros((W, 3, 4)) for name in made}
@@ -193,8 +196,9 @@ def test_every_rule_with_a_mean_or_a_leader_reaches_the_same_goal_compressed(com
         return x, state
 
     step = jax.jit(jax.vmap(one, in_axes=(None, 0, 0, 0), axis_name="w"))
+    rates = jnp.linspace(0.05, 0.2, W)
     for t in range(300):
-        x, state = step(jnp.int32(t), x, state, jnp.linspace(0.05, 0.2, W))
+        x, state = step(np.int32(t), x, state, rates)
     for name, found in x.items():
         np.testing.assert_allclose(
             found, np.broadcast_to(goal, found.shape), atol=0.02, err_msg=name

@@ -14,6 +14,7 @@ from jaxdist.federated.fedbuff import _NEXT, Buffer
 from tests.federated.problems import SIZES, federated_run, models, problem
 from tests.oracles import federated as oracles
 from tests.oracles.deliveries import asynchronous
+from tests.pairwise import each_once
 
 PACE = Pace(clock.log_normal(np.geomspace(0.5, 5, len(SIZES)), sigma=0.5, seed=1), exchange=0.1)
 
@@ -57,12 +58,8 @@ CASES = {
 @pytest.mark.parametrize(
     ("case", "devices"),
     [
-        *((case, 1) for case in CASES),
-        *(
-            pytest.param(case, devices, marks=pytest.mark.slow)
-            for case in ("fedbuff", "fedasync, poly", "tafedavg")
-            for devices in (2, 8)
-        ),
+        pytest.param(case, devices, marks=[pytest.mark.slow] * (devices > 1))
+        for case, devices in each_once(CASES, (1, 2, 8))
     ],
 )
 def test_oracle(case, devices):

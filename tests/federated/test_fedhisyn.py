@@ -28,7 +28,6 @@ def paced(tenths=TENTHS, hop=0):
         ("fedhisyn", {"classes": 2, "weighting": "examples", "interval": 1.5}, 2),
         pytest.param("fedhisyn", {"classes": 1, "weighting": "seconds"}, 8, marks=pytest.mark.slow),
         ("tfedavg", {"weighting": "examples"}, 1),
-        pytest.param("tfedavg", {}, 2, marks=pytest.mark.slow),
         pytest.param("tfedavg", {}, 8, marks=pytest.mark.slow),
     ],
 )

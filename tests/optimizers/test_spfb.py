@@ -112,7 +112,8 @@ def test_workers_step_as_one_alone(layout):
 
     data = [jnp.asarray(a, jnp.float32) for a in (w, x)] + [jnp.asarray(labels)]
     _, got = lay.spmd(one)(jnp.int32(0), *map(lay.put, data))
-    want = [one(0, *(a[i] for a in data))[1] for i in (0, 5)]
+    alone = jax.jit(one)
+    want = [alone(0, *(np.asarray(a)[i] for a in data))[1] for i in (0, 5)]
     np.testing.assert_allclose(np.asarray(got)[[0, 5]], want, atol=1e-5)
 
 

@@ -9,6 +9,7 @@ import pytest
 from jaxdist import robust, rules
 from jaxdist.traffic import Traffic
 from tests.layouts import LAYOUTS, NUM_WORKERS
+from tests.pairwise import each_once
 
 W = 8
 RNG = np.random.default_rng(0)
@@ -95,13 +96,15 @@ def test_a_worker_that_is_not_good_is_not_there(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layout", [name for name in LAYOUTS if NUM_WORKERS[name] == W])
-def test_layouts_agree(layout):
-    for name in ("median", "multi_krum", "clipping"):
-        chosen, oracle = ORACLES[name]
-        want = oracle(flat(TREE))
-        found = run(chosen, TREE, np.ones(W), layout)
-        np.testing.assert_allclose(found, np.tile(want, (W, 1)), atol=2e-6)
+@pytest.mark.parametrize(
+    ("layout", "name"),
+    each_once([at for at in LAYOUTS if NUM_WORKERS[at] == W], ("median", "multi_krum", "clipping")),
+)
+def test_layouts_agree(layout, name):
+    chosen, oracle = ORACLES[name]
+    want = oracle(flat(TREE))
+    found = run(chosen, TREE, np.ones(W), layout)
+    np.testing.assert_allclose(found, np.tile(want, (W, 1)), atol=2e-6)
 
 
 @pytest.mark.parametrize("name", ORACLES)

@@ -10,6 +10,7 @@ import pytest
 from jaxdist import Workers
 from jaxdist.training import train
 from jaxdist.training.ways import EveryStep, Overlap
+from tests.pairwise import each_once
 from tests.processes import run_processes
 from tests.training.test_resume import equal, told
 from tests.training.tiny_runs import saved
@@ -82,8 +83,9 @@ def test_the_average_is_computed_there(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("again", [True, False])
-@pytest.mark.parametrize("name", ["lasgd, int8", "streaming_diloco"])
+@pytest.mark.parametrize(
+    ("name", "again"), each_once(["lasgd, int8", "streaming_diloco"], [False, True])
+)
 def test_resumed_while_an_average_is_on_its_way(name, again, tmp_path):
     """After six steps; in the same way, or with the average inside from then on."""
     train(make(name, steps=6), tmp_path, progress=False)

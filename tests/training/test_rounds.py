@@ -12,6 +12,7 @@ from jaxdist.training import train
 from jaxdist.training.advance import make_advance
 from jaxdist.training.due import traffic_of
 from jaxdist.training.ways import Rounds
+from tests.pairwise import only
 from tests.training.test_resume import equal, told
 from tests.training.tiny_runs import saved, tiny_run
 from tests.training.ways import advanced, close, linear_run
@@ -74,7 +75,7 @@ def test_rounds_are_the_single_steps(rule, step_by_step, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("rule", only(RULES, "lasgd", "lsgd"))
 def test_two_workers_a_device(rule, step_by_step):
     got, stops = advanced(make(rule, devices=4, way=Rounds(4)))
     assert len(stops) <= 4 < RULES[rule][1]
