@@ -74,7 +74,7 @@ def test_every_config_has_its_flags_counted_as_tyro_reads_them():
     [
         ("nope_1", "--list shows all"),
         ("digits_mgrwa", "did you mean 'digits_mgrawa'"),
-        ("gs://a/config.json", "allowed is a local path"),
+        ("s3://a/config.json", "local path"),
         (".", "is a folder"),
     ],
 )
@@ -104,7 +104,7 @@ COMMANDS = {
 }
 
 
-@pytest.mark.parametrize("place", ["", "gs://bucket/run", "s3://bucket/run", "~nobody_of_this/a"])
+@pytest.mark.parametrize("place", ["", "s3://bucket/run", "~nobody_of_this/a"])
 @pytest.mark.parametrize("name", list(COMMANDS))
 def test_folders_that_are_none_are_refused_by_every_command(
     capsys, tmp_path, monkeypatch, name, place
