@@ -32,6 +32,7 @@ nav:
       - Compression: compression.md
       - Overlap and stragglers: time.md
       - Training on a pod: pods.md
+      - Buckets: buckets.md
       - Clusters and faults: clusters.md
       - Accelerators: accelerators.md
       - Large models: long_models.md
