@@ -132,18 +132,22 @@ class Checkpoints:
         version, note = read_note(self._directory, step)
         check_same(note["config"], run, f"checkpoint {self._directory / str(step)}")
         saved = note["workers"]
-        template = abstract(run) if saved == run.workers.num else with_workers(run, saved)
+        resized = saved != run.workers.num
+        template = with_workers(run, saved, padded=True) if resized else abstract(run)
         stored = migration.stored_state(template) if version == 1 else template
         if version == 1 and run.resumed is None:
             warn_of_changed_defaults(run, self._directory / str(step))
         with readable(self._directory, step, "state"):
-            items = _orbax().args.Composite(state=_orbax().args.StandardRestore(_items(stored)))
+            if padded := resized and len(template.taken) != saved:  # with zeros, by Orbax
+                _check_shapes(self._directory / str(step) / "state", stored.params)
+            args = _orbax().args
+            items = args.Composite(state=args.StandardRestore(_items(stored), strict=not padded))
             state = TrainState(**self._manager.restore(step, args=items)["state"])
             if _digest(state) != note["digest"]:
                 raise DamagedError("its numbers are not the ones that were saved")
         if version == 1:
             state = migration.current_state(state, template)
-        return state if saved == run.workers.num else make_resize(run, saved)(state)
+        return make_resize(run, saved)(state) if resized else state
 
     def note(self, step: int | None = None) -> dict[str, Any]:
         """A checkpoint's note, without the state; of the last one without a step.
@@ -261,6 +265,16 @@ def readable(directory: storage.Location, step: int, item: str) -> Iterator[None
             f"checkpoint {folder} cannot be restored ({reason[:120]}). Nothing was changed. "
             f"{advice}"
         ) from None
+
+
+def _check_shapes(item: storage.Location, params: Any) -> None:
+    """Orbax would pad the parameters of a smaller model just as it pads the rows of workers."""
+    from etils import epath
+
+    stored = _orbax().StandardCheckpointHandler().metadata(epath.Path(item)).tree["params"]
+    old, new = (sorted(x.shape[1:] for x in jax.tree.leaves(tree)) for tree in (stored, params))
+    if old != new:
+        raise ValueError("its parameters have other shapes than the model's")
 
 
 def _is_damage(error: BaseException | None, item: Path) -> bool:

@@ -47,7 +47,7 @@ def initialize() -> None:
     Where `JAX_COORDINATOR_ADDRESS` (`host:port`), `JAX_NUM_PROCESSES` and `JAX_PROCESS_ID` are set
     it joins by them; under Open MPI the first is enough, and needed from version 5 on. In a
     Slurm step or under Open MPI 4 with several tasks, and on the hosts of a TPU slice, as JAX
-    detects. Otherwise it does nothing.
+    detects. Otherwise, or if the processes have joined already, it does nothing.
 
     Where the address is this machine's own (`127.0.0.1`, `[::1]`, `localhost`) all sockets listen
     there and nowhere else. JAX's own choice is every address for the coordinator, and that of the
@@ -57,6 +57,8 @@ def initialize() -> None:
         ValueError: if only some of the three variables are set, or a number is no integer, or Open
             MPI 5 has started several tasks without an address.
     """
+    if jax.distributed.is_initialized():
+        return
     given = {name: os.environ[name] for name in _JOIN if os.environ.get(name)}
     if not given:
         if _tasks() > 1 or _on_tpu_slice():

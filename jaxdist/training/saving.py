@@ -134,6 +134,8 @@ class Saves:
         try:
             last = self._latest()
         except OSError as error:
+            if storage.is_remote(self._directory):
+                return "resumes from the last complete checkpoint once the bucket is available"
             return f"will not start: {error}"
         return "starts anew" if last is None else f"goes on from step {last}"
 

@@ -6,15 +6,19 @@ import os
 import shutil
 
 import jax
+import jax.numpy as jnp
 import pytest
 
 from jaxdist import storage
+from jaxdist.models import Model
 from jaxdist.training import loop, metrics, multihost, plots, sharing, train
 from jaxdist.training.checkpoint import COMMITTED, Checkpoints, steps_in
 from jaxdist.training.mirror import Mirror
+from jaxdist.training.state import create
 from tests.storage.stand_in import on_disk
 from tests.training.test_resume import equal, full_run, told
 from tests.training.tiny_runs import saved
+from tests.training.ways import linear_run
 
 
 @pytest.fixture(scope="module")
@@ -152,3 +156,18 @@ def test_a_follower_checks_that_it_shares_the_workdir(problem, tmp_path, monkeyp
     else:
         sharing.check_shared(tmp_path)
         assert os.listdir(tmp_path) == ["token"]
+
+
+@pytest.mark.slow
+def test_padding_the_workers_does_not_pad_a_smaller_model(tmp_path):
+    def run(workers, width):
+        model = Model(lambda key: ({"w": jnp.ones(width)}, {}), None, None)
+        given = {"num": workers, "devices": workers, "description": {"base_workers": 3}}
+        return linear_run("local_sgd", {"period": 4}, model=model, elastic=True, **given)
+
+    with Checkpoints(tmp_path, run(3, 5)) as checkpoints:
+        checkpoints.save(create(run(3, 5)), 0, {})
+    with Checkpoints(tmp_path, run(2, 5)) as checkpoints:
+        assert checkpoints.restore().params["w"].tolist() == [[1.0] * 5] * 2
+    with Checkpoints(tmp_path, run(2, 6)) as other, pytest.raises(ValueError, match="other shapes"):
+        other.restore()
