@@ -9,6 +9,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.custom_batching import custom_vmap
+from jax.experimental import mesh_utils
 from jax.sharding import AxisType, Mesh, NamedSharding, PartitionSpec
 
 from jaxdist import _equinox, overlapping
@@ -210,17 +211,29 @@ class Workers:
             each = jax.vmap(fn, in_axes, out_axes=(None, 0), axis_name="local", axis_size=k)
             return each(shared, *stacked)
 
+        def unsent(shared, *stacked):
+            """`block` with "worker" bound by a `vmap` of size 1, which hides the mesh's axis.
+
+            Beside other mesh axes, XLA's partitioner rejects collectives over an axis of size 1.
+            """
+            in_axes = (None, *[0] * len(stacked))
+            each = jax.vmap(block, in_axes, out_axes=(None, 0), axis_name="worker", axis_size=1)
+            shared, out = each(shared, *jax.tree.map(lambda x: x[None], stacked))
+            return shared, jax.tree.map(lambda x: x[0], out)
+
+        is_alone = self.mesh.shape["worker"] == 1 and self.mesh.size > 1
+
         def program(shared, *stacked):
             for number, tree in enumerate(stacked, 1):
                 self._check_rows(f"argument {number}", tree)
             with split_by(self.specs):
                 return jax.shard_map(
-                    block,
+                    unsent if is_alone else block,
                     mesh=self.mesh,
                     in_specs=(P(), *[P("worker")] * len(stacked)),
                     out_specs=(P(), P("worker")),
                     axis_names={"worker"},
-                    check_vma=k == 1,
+                    check_vma=k == 1 and not is_alone,
                 )(shared, *stacked)
 
         return jax.jit(
@@ -253,17 +266,31 @@ def _grid(devices: Sequence[jax.Device], inner: tuple[int, ...]) -> np.ndarray:
     if any(size % inside for size in sizes):  # a worker takes several slices or hosts
         flat = [device for together in by_home.values() for device in together]
         return np.array(flat).reshape(-1, *inner)
-    names = tuple(map(str, range(1 + len(inner))))
-    rows = [
-        jax.make_mesh(
-            (len(together) // inside, *inner),
-            names,
-            axis_types=(AxisType.Auto,) * len(names),
-            devices=together,
-        ).devices
-        for together in by_home.values()
-    ]
-    return np.concatenate(rows)
+    return np.concatenate([_arranged(together, inner) for together in by_home.values()])
+
+
+def _arranged(devices: list[jax.Device], inner: tuple[int, ...]) -> np.ndarray:
+    """The devices of one slice or host as [workers, *inner], a worker's close to each other."""
+    shape = (len(devices) // math.prod(inner), *inner)
+    try:
+        return mesh_utils.create_device_mesh(shape, devices, allow_split_physical_axes=True)
+    except (AssertionError, NotImplementedError, TypeError, ValueError):
+        # JAX finds no layout for some sizes with a factor of 5 or more, as on v5p 4x4x20.
+        return np.array(_in_boxes(devices, inner)).reshape(shape)
+
+
+def _in_boxes(chips: list[jax.Device], inner: tuple[int, ...]) -> list[jax.Device]:
+    """TPU chips in an order in which those of a worker, and of its last axes, form a cuboid."""
+    coords = np.array([chip.coords for chip in chips])
+    coords -= coords.min(0)
+    keys = [*coords.T.copy()]
+    for size in reversed(inner):
+        for along in coords.T:
+            side = math.gcd(size, along.max() + 1)
+            size //= side
+            along //= side
+        keys += [*coords.T.copy()]
+    return [chips[i] for i in np.lexsort(keys)]
 
 
 def unroll(fn: Callable) -> Callable:

@@ -1,5 +1,9 @@
 """Where workers lie on devices of several slices or hosts, which CPU devices stand in for."""
 
+import dataclasses
+import itertools
+import math
+
 import jax
 import numpy as np
 import pytest
@@ -45,6 +49,56 @@ def test_two_axes_inside(homes):
     made = Workers.create(2, inner={"fsdp": 2, "tensor": 2})
     assert made.mesh.shape == {"worker": 2, "fsdp": 2, "tensor": 2}
     assert [len(set(block.flat)) for block in slices(made.mesh)] == [1, 1]
+
+
+@dataclasses.dataclass(frozen=True)
+class Chip:
+    """What JAX reads of a TPU chip to arrange it."""
+
+    device_kind: str
+    coords: tuple[int, ...]
+    slice_index: int
+    platform = "tpu"
+    core_on_chip = 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "shape", "slices"),
+    [
+        *((kind, (4, 4, 1), 2) for kind in ("TPU v5 lite", "TPU v6 lite")),
+        ("TPU v6 lite", (2, 4, 1), 3),
+        ("TPU v6 lite", (8, 16, 1), 1),
+        ("TPU v5", (4, 4, 4), 2),
+        ("TPU v5", (4, 4, 20), 1),
+    ],
+)
+def test_every_divisor_of_a_slice_is_a_layout(kind, shape, slices):
+    """Beyond 16 chips, which JAX lays out as rings, a worker's chips fill a cuboid."""
+    chips = [Chip(kind, at, i) for i in range(slices) for at in np.ndindex(shape)]
+    size = math.prod(shape)
+    for inner in itertools.product([n for n in range(1, size + 1) if size % n == 0], repeat=2):
+        if size % math.prod(inner):
+            continue
+        grid = workers._grid(chips, inner)
+        assert grid.shape == (len(chips) // math.prod(inner), *inner)
+        assert set(grid.flat) == set(chips)
+        assert all(len({chip.slice_index for chip in own.flat}) == 1 for own in grid)
+        sides = np.ptp([chip.coords for chip in grid[-1].flat], axis=0) + 1
+        assert size <= 16 or sides.prod() == math.prod(inner)
+
+
+@pytest.mark.parametrize("num", [1, 2])
+def test_workers_may_be_split_over_all_devices(num):
+    made = Workers.create(num, devices=jax.devices()[:2], inner={"fsdp": 2})
+    x = np.arange(4.0 * num).reshape(num, 4)
+
+    def one(_, x):
+        total = collectives.max(x.sum(), made.axis)
+        return total, collectives.mean(x, made.axis)[0] + collectives.index(made.axis)
+
+    total, found = made.spmd(one)(0, made.put(x))
+    assert total == x[-1].sum()
+    np.testing.assert_array_equal(found, x.mean(0) + np.arange(num)[:, None])
 
 
 def test_a_worker_on_two_slices_is_refused(homes):
