@@ -117,6 +117,40 @@ def tensor_parallel(params: Any, axis_of: Callable[[str], int | None], devices: 
     return jax.tree_util.tree_map_with_path(one, params)
 
 
+def fully_sharded(
+    params: Any, specs: Any, devices: int, layer_axis: Callable[[str], int | None] | None = None
+) -> Any:
+    """Adds the axis "fsdp" to specs, on each leaf's longest dimension that is not split yet.
+
+    A leaf keeps its spec if the devices divide no such dimension.
+
+    Args:
+        params: a tree of arrays or their shapes.
+        specs: a `PartitionSpec` for each leaf, as from `tensor_parallel`.
+        devices: along "fsdp".
+        layer_axis: gives for a path the axis along which its leaf stacks layers, or None. That axis
+            stays whole, because a loop over the layers would gather it.
+
+    Example:
+        >>> import jax.numpy as jnp
+        >>> params = {"bias": jnp.ones(8), "norm": jnp.ones(4), "up": jnp.ones((4, 8))}
+        >>> specs = {"bias": P("tensor"), "norm": P(), "up": P(None, "tensor")}
+        >>> [tuple(spec) for spec in fully_sharded(params, specs, 2).values()]
+        [('tensor',), ('fsdp',), ('fsdp', 'tensor')]
+    """
+
+    def one(path, x, spec):
+        entries = [*spec, *[None] * (x.ndim - len(spec))]
+        layers = None if layer_axis is None else layer_axis(path_name(path))
+        free = [i for i, entry in enumerate(entries) if entry is None and i != layers]
+        if not (fitting := [i for i in free if x.shape[i] % devices == 0]):
+            return spec
+        entries[max(fitting, key=lambda i: x.shape[i])] = "fsdp"
+        return P(*entries)
+
+    return jax.tree_util.tree_map_with_path(one, params, specs)
+
+
 _SPECS: contextvars.ContextVar[Specs | None] = contextvars.ContextVar("specs", default=None)
 
 

@@ -6,7 +6,7 @@ import jax
 
 from jaxdist.checks import check_integer
 from jaxdist.models import Model
-from jaxdist.specs import Specs, tensor_parallel
+from jaxdist.specs import Specs, fully_sharded, tensor_parallel
 from jaxdist.workers import Workers
 
 
@@ -18,8 +18,8 @@ class Mesh:
         fsdp: Devices per worker for fully sharded data parallelism, which shards parameters and
             batch.
         tensor: Devices per worker for tensor parallelism, which shards matrices but not the batch.
-            It needs a model that supports it, such as the Transformer, and cannot be combined with
-            fsdp.
+            It needs a model that supports it, such as the Transformer. Combined with fsdp, a
+            worker takes fsdp x tensor devices.
     """
 
     fsdp: int = 1
@@ -28,11 +28,6 @@ class Mesh:
     def __post_init__(self) -> None:
         for name, size in vars(self).items():
             check_integer(f"mesh.{name}", size, 1)
-        if self.fsdp > 1 and self.tensor > 1:  # XLA's partitioner (jax 0.10) ends the process
-            raise ValueError(
-                f"mesh.fsdp={self.fsdp}, mesh.tensor={self.tensor}: allowed is one of them, the "
-                f"other 1"
-            )
 
     @property
     def devices(self) -> int:
@@ -50,4 +45,6 @@ class Mesh:
             )
         params, _ = jax.eval_shape(model.init, jax.random.key(0))
         specs = tensor_parallel(params, model.tensor_axis, self.tensor)
-        return dataclasses.replace(workers, specs=Specs.read(specs, ("tensor",)))
+        if self.fsdp > 1:
+            specs = fully_sharded(params, specs, self.fsdp, model.layer_axis)
+        return dataclasses.replace(workers, specs=Specs.read(specs, workers.mesh.axis_names[1:]))

@@ -208,11 +208,52 @@ def split_examples(x: jax.Array) -> jax.Array:
     Args:
         x: [B, ...]; as it is where B does not divide, or a worker has one device.
     """
-    mesh = jax.sharding.get_abstract_mesh()
-    size = 1 if "fsdp" in mesh.manual_axes else mesh.shape.get("fsdp", 1)
-    if size == 1 or len(x) % size:
+    if _axis_for("fsdp", len(x)) is None:
         return x
     return lax.with_sharding_constraint(x, PartitionSpec("fsdp"))
+
+
+def look_up(embed: nnx.Embed, ids: jax.Array) -> jax.Array:
+    """`embed(ids)`, also where a worker has both the axes "fsdp" and "tensor".
+
+    With both, inside `shard_map`, XLA's partitioner (JAX 0.10) aborts the process on a gather from
+    a table that is split. A product with one-hot rows gives the same numbers without a gather.
+    """
+    if not _has_both_axes():
+        return embed(ids)
+    table = embed.embedding[...].astype(embed.dtype)
+    ids = ids.astype(jnp.int32)
+    rows = jax.nn.one_hot(jnp.where(ids < 0, ids + len(table), ids), len(table), dtype=table.dtype)
+    found = jnp.dot(rows, table, precision=lax.Precision.HIGHEST)
+    is_known = (-len(table) <= ids) & (ids < len(table))
+    return jnp.where(is_known[..., None], found, jnp.nan)  # as `jnp.take` treats the others
+
+
+def split_logits(x: jax.Array) -> jax.Array:
+    """`split_examples` of logits `[B, T, K]`; with "fsdp" and "tensor", positions are split too.
+
+    The classes then stay whole, because a loss gathers along them; see `look_up`.
+    """
+    if not _has_both_axes():
+        return split_examples(x)
+    spec = PartitionSpec(_axis_for("fsdp", len(x)), _axis_for("tensor", x.shape[1]))
+    return lax.with_sharding_constraint(x, spec)
+
+
+def _has_both_axes() -> bool:
+    return _devices_along("fsdp") > 1 and _devices_along("tensor") > 1
+
+
+def _axis_for(name: str, length: int) -> str | None:
+    """The name of a mesh axis, if it has several devices and they divide the length."""
+    size = _devices_along(name)
+    return name if size > 1 and length % size == 0 else None
+
+
+def _devices_along(name: str) -> int:
+    """The size of a mesh axis that the compiler partitions over; 1 without it."""
+    mesh = jax.sharding.get_abstract_mesh()
+    return 1 if name in mesh.manual_axes else mesh.shape.get(name, 1)
 
 
 def flatten(x: jax.Array) -> jax.Array:

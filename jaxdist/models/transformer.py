@@ -151,7 +151,7 @@ class Transformer(layers.Chain):
         return {"embed": self.embedded} | blocks | {"head": self.logits}
 
     def embedded(self, tokens):
-        x = self.embed(tokens)
+        x = layers.look_up(self.embed, tokens)
         if self.positions is not None:
             length, longest = tokens.shape[1], self.positions.num_embeddings
             if length > longest:
@@ -160,13 +160,13 @@ class Transformer(layers.Chain):
                     tokens.shape,
                     f"(B, T) with T at most {longest}, the number of learned positions",
                 )
-            x = x + self.positions(jnp.arange(length))[None]
+            x = x + layers.look_up(self.positions, jnp.arange(length))[None]
         return self.dropout(layers.split_examples(x))
 
     def logits(self, x):
         x = self.norm(layers.split_examples(x))
         x = self.embed.attend(x) if self.head is None else self.head(x)
-        return layers.split_examples(x)
+        return layers.split_logits(x)
 
 
 def transformer(
