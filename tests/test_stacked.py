@@ -5,7 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from jaxdist import Workers, stacked
+from jaxdist import Workers, stacked, traffic
 from jaxdist.training.startup import COMPILED
 
 W = 4
@@ -133,3 +133,45 @@ def test_each_is_one_program_that_has_ended(use, monkeypatch):
     finally:
         jax.monitoring.unregister_event_duration_listener(hear)
     assert len(programs) == len(waited) == 1
+
+
+ACROSS_DEVICES = {
+    "distance": stacked.consensus_distance,
+    "mean": stacked.mean,
+    "typical": stacked.typical,
+    "last": lambda x: stacked.worker(x, -1),
+    "fewer": lambda x: stacked.resize(x, 2),
+    "more": lambda x: stacked.resize(x, 2 * stacked.num_workers(x)),
+}
+
+
+@pytest.mark.slow
+def test_results_on_a_mesh_are_those_on_one_device():
+    every = jax.jit(lambda x: {name: use(x) for name, use in ACROSS_DEVICES.items()})
+    bad_first = jax.tree.map(lambda x: x[np.array([1, 2, 0, 3])], tree())
+    placed = Workers.create(W, inner={"fsdp": 2}).put(bad_first)
+    found, want = plain(every(placed)), plain(every(bad_first))
+    assert want["typical"]["int"] == 8
+    jax.tree.map(np.testing.assert_array_equal, found, want)
+
+
+@pytest.mark.parametrize("use", ACROSS_DEVICES)
+def test_no_device_gathers_other_workers_or_other_shards(use):
+    workers = Workers.create(4, inner={"fsdp": 2})
+    shape = jax.ShapeDtypeStruct((4, 512, 1024), np.float32)
+    x = jax.ShapeDtypeStruct(shape.shape, shape.dtype, sharding=workers.shardings(shape))
+    compiled = jax.jit(ACROSS_DEVICES[use]).lower(x).compile()
+    assert {each.kind for each in traffic.compiled(compiled.as_text()) if each.bytes > 64} <= {
+        "all-reduce"
+    }
+    shard = 4 * 512 * 1024 // 2
+    assert all(each.bytes <= 3 * shard for each in traffic.compiled(compiled.as_text()))
+
+
+def test_workers_can_be_left_out():
+    among = np.array([False, True, True, True])
+    for of in (stacked.mean, stacked.typical):
+        found = plain(of(tree(), among))
+        assert (found["float"].tolist(), found["int"]) == ([4.0, 2.0], 8)
+    with pytest.raises(ValueError, match=r"among has shape \[3\].*each of the 4 workers"):
+        stacked.mean(tree(), among[:3])

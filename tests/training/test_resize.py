@@ -10,7 +10,7 @@ import pytest
 from jaxdist import Workers, recipes, rules, stacked
 from jaxdist.config import Config, build
 from jaxdist.data import digits
-from jaxdist.training import metrics, plots, train
+from jaxdist.training import metrics, plots, reorder, train
 from jaxdist.training.due import traffic_of
 from jaxdist.training.resize import make_resize, with_workers
 from jaxdist.training.state import abstract, create
@@ -100,6 +100,38 @@ def test_who_is_not_finite_leaves_first():
         np.testing.assert_allclose(new, old[[0, 2, 3]], rtol=1e-6, atol=1e-6)
     grown = resized(elastic_run(5, "local_sgd"), bad)
     assert stacked.finite(grown.params).tolist() == [True, True, True, False, True]
+
+
+@pytest.mark.parametrize(("before", "after"), [(4, 4), (12, 4), (4, 8), (12, 8)])
+def test_rows_reach_their_places_in_any_order(before, after):
+    workers = Workers.create(4, inner={"fsdp": 2})
+    order = np.random.default_rng(0).permutation(before)[:after]
+    x = np.arange(1, 1 + before * 6, dtype=np.int32).reshape(before, 6)
+    place, plan = workers.shardings(x), reorder.plan(order.tolist(), before, after, 4)
+    found = jax.jit(lambda x: reorder.reordered(x, plan, after, place), in_shardings=place)(x)
+    np.testing.assert_array_equal(found, np.pad(x[order], ((0, after - len(order)), (0, 0))))
+
+
+def test_keys_booleans_and_empty_arrays_are_moved_too():
+    place, plan = Workers.create(8).sharding, reorder.plan(range(7, -1, -1), 8, 8, 8)
+    given = jax.random.split(jax.random.key(0), 8), np.arange(8) < 3, np.zeros((8, 0))
+    move = lambda given: [reorder.reordered(x, plan, 8, place) for x in given]
+    for found, x in zip(jax.jit(move)(given), given, strict=True):
+        assert (found == x[::-1]).all()
+
+
+@pytest.mark.slow
+def test_rows_that_pad_a_saved_state_are_no_workers():
+    """Zeros are finite, yet they take no place and enter no mean."""
+    run, before = elastic_run(4, "local_sgd"), spread(elastic_run(3, "local_sgd"))
+    bad = jax.tree.map(lambda x: x.at[0].set(jnp.nan), before.params)
+    pad = lambda x: np.concatenate([x, np.zeros_like(x[:1])])
+    state = before.after(before.step, jax.tree.map(pad, before._replace(params=bad).own))
+    places = jax.tree.map(lambda x: x.sharding, with_workers(run, 3, padded=True))
+    after = make_resize(run, 3)(jax.device_put(state, places))
+    for old, new in zip(wide(bad), wide(after.params), strict=True):
+        np.testing.assert_array_equal(new[:3], old[[1, 2, 0]])
+        np.testing.assert_allclose(new[3], old[1:].mean(0), rtol=1e-6, atol=1e-6)
 
 
 def test_a_state_with_other_workers_is_split_over_the_devices():
