@@ -23,13 +23,12 @@ from jaxdist.data import ArraySource, Dataset
 from jaxdist.training import Run, create, make_evaluate
 from jaxdist.workers import force_host_devices
 
-WORKERS, BATCH = 4, 64
+WORKERS, BATCH = 4, 32
 TEST = WORKERS * BATCH
 ROWS: dict[str, tuple[dict[str, Any], int]] = {  # fields of the run, passes for each test image
     "recipe": ({}, WORKERS + 2 + 2 * 5),
     "batch_norm average": ({"batch_norm": "average"}, WORKERS + 2),
     "mean": ({"eval_models": ("mean",)}, 1 + 5),
-    "mean, batch_norm average": ({"eval_models": ("mean",), "batch_norm": "average"}, 1),
 }
 
 
