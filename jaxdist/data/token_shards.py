@@ -2,19 +2,23 @@
 
 import codecs
 import dataclasses
+import fnmatch
 import glob
+import io
 import logging
 import math
 import re
 import struct
 import tokenize
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import TypeVar
 
 import numpy as np
 
-from jaxdist.checks import local_path
-from jaxdist.data.containers import container, head_of
+from jaxdist import storage
+from jaxdist.data.containers import HEAD, container
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +33,19 @@ _MEGATRON_TYPES = {1: "u1", 2: "i1", 3: "<i2", 4: "<i4", 5: "<i8", 8: "<u2"}
 _BLOCKS = 8  # in a sample of a shard
 _PROBE = 2**12  # values from which the width of raw ids is inferred
 _AS_RAW = "format='raw' reads it as ids of `dtype` regardless"
+_NPY_HEADER = 2**14  # more than NumPy accepts
+_REQUESTS = 32  # to a bucket at a time
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
+
+
+def for_each(read: Callable[[_Item], _Result], items: Sequence[_Item], file: Path) -> list[_Result]:
+    """`read` of each item; concurrently if `file` is in a bucket, where requests mostly wait."""
+    if len(items) < 2 or not storage.is_remote(file):
+        return [read(item) for item in items]
+    with ThreadPoolExecutor(_REQUESTS) as pool:
+        return list(pool.map(read, items))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -36,7 +53,7 @@ class Shard:
     """Consecutive token ids in a file. It holds no open file, so there may be any number of shards.
 
     Attributes:
-        file: the file.
+        file: the file, local or in a bucket.
         dtype: the type of an id, with its byte order.
         count: the number of ids.
         offset: the byte at which the first id starts.
@@ -52,8 +69,13 @@ class Shard:
 
         Raises:
             ValueError: if the file ends before a span does.
+            OSError: if a bucket cannot deliver a span.
         """
         width, pieces = self.dtype.itemsize, []
+        if storage.is_remote(self.file):
+            ranges = [[self.offset + at * width for at in span] for span in spans]
+            fetched = for_each(lambda each: storage.read_range(self.file, *each), ranges, self.file)
+            return [np.frombuffer(each, self.dtype) for each in fetched]
         with self.file.open("rb") as stream:
             for start, stop in spans:
                 stream.seek(self.offset + start * width)
@@ -79,33 +101,73 @@ def find_shards(name: str, path: str) -> list[Path]:
 
     Args:
         name: of the argument, for errors.
-        path: its value.
+        path: its value, local or a `gs://` address.
 
     Raises:
         ValueError: if there is no such file.
     """
-    place = local_path(name, path)
-    if place.is_file():
-        return [_data_file(place)]
-    if place.is_dir():
-        entries = {_data_file(entry) for entry in place.iterdir() if entry.name[0] != "."}
-        files = {entry for entry in entries if entry.suffix.lower() in ENDINGS and entry.is_file()}
-        if files and (others := sorted(entry.name for entry in entries - files)):
-            log.warning(
-                "Skipped %d entries of %s that are not .bin or .npy files: %s",
-                *(len(others), place, ", ".join(others[:5]) + ", ..." * (len(others) > 5)),
-            )
-    elif Path(f"{place}.bin").is_file() and Path(f"{place}.idx").is_file():
-        files = {Path(f"{place}.bin")}
-    else:
-        matches = map(Path, glob.glob(str(place), recursive=True))
-        files = {_data_file(match) for match in matches if match.is_file()}
+    files = _in_bucket(name, path) if storage.is_remote(path) else _on_disk(name, path)
     if not files:
         raise ValueError(
             f"{name}={path!r} is not a file of tokens, a folder with .bin or .npy files, or a "
             f"pattern that matches files"
         )
     return sorted(files, key=_natural_order)
+
+
+def _on_disk(name: str, path: str) -> set[Path]:
+    place = storage.path(name, path)
+    if place.is_file():
+        return {_data_file(place)}
+    if place.is_dir():
+        entries = {_data_file(entry) for entry in place.iterdir() if entry.name[0] != "."}
+        return _shards_among(entries, place, Path.is_file)
+    if Path(f"{place}.bin").is_file() and Path(f"{place}.idx").is_file():
+        return {Path(f"{place}.bin")}
+    matches = map(Path, glob.glob(str(place), recursive=True))
+    return {_data_file(match) for match in matches if match.is_file()}
+
+
+def _in_bucket(name: str, address: str) -> set[Path]:
+    """As `_on_disk`, from one listing of the folder that precedes any wildcard."""
+    parts = address.rstrip("/").split("/")
+    fixed = next((i for i, part in enumerate(parts) if glob.has_magic(part)), len(parts))
+    place, pattern = storage.path(name, "/".join(parts[:fixed])), parts[fixed:]
+    if not pattern and storage.is_file(place):
+        return {_data_file(place)}
+    names = storage.files(place)
+    is_file = {place / each for each in names}.__contains__
+    if pattern:
+        matches = (place / each for each in names if _matches(each.split("/"), pattern))
+        return {_data_file(match, is_file) for match in matches}
+    if names:
+        entries = {place / each.partition("/")[0] for each in names if each[0] != "."}
+        return _shards_among({_data_file(entry, is_file) for entry in entries}, place, is_file)
+    pair = [storage.located(f"{place}.{ending}") for ending in ("bin", "idx")]
+    return {pair[0]} if fixed > 3 and all(map(storage.is_file, pair)) else set()
+
+
+def _matches(parts: Sequence[str], pattern: Sequence[str]) -> bool:
+    """Whether a path matches a pattern as in `glob.glob(recursive=True)`; both are split at "/"."""
+    if not parts or not pattern:
+        return not parts and not pattern
+    visible = not parts[0].startswith(".") or pattern[0].startswith(".")
+    if pattern[0] == "**":
+        deeper = visible and _matches(parts[1:], pattern)
+        return deeper or _matches(parts, pattern[1:] or ["*"])
+    return (
+        visible and fnmatch.fnmatchcase(parts[0], pattern[0]) and _matches(parts[1:], pattern[1:])
+    )
+
+
+def _shards_among(entries: set[Path], folder: Path, is_file: Callable[[Path], bool]) -> set[Path]:
+    files = {entry for entry in entries if entry.suffix.lower() in ENDINGS and is_file(entry)}
+    if files and (others := sorted(entry.name for entry in entries - files)):
+        log.warning(
+            "Skipped %d entries of %s that are not .bin or .npy files: %s",
+            *(len(others), folder, ", ".join(others[:5]) + ", ..." * (len(others) > 5)),
+        )
+    return files
 
 
 def open_shard(file: Path, dtype: str, vocabulary: int) -> Shard:
@@ -119,7 +181,7 @@ def open_shard(file: Path, dtype: str, vocabulary: int) -> Shard:
     Raises:
         ValueError: if the file is in another format, or its header disagrees with its size.
     """
-    head = head_of(file)
+    head = _head(file)
     kind = container(head)
     if kind == "NumPy":
         return _npy(file)
@@ -148,7 +210,7 @@ def raw_shard(file: Path, dtype: str) -> Shard:
     Raises:
         ValueError: if it is empty, or its size is no multiple of the type's.
     """
-    size, kind = file.stat().st_size, np.dtype(dtype).newbyteorder("<")
+    size, kind = storage.size(file), np.dtype(dtype).newbyteorder("<")
     if size % kind.itemsize or not size:
         raise ValueError(
             f"{file} holds {size} bytes: the size of a {dtype} file must be a positive multiple "
@@ -184,7 +246,7 @@ def _widened(shard: Shard, vocabulary: int) -> Shard:
 
 
 def _npy(file: Path) -> Shard:
-    with file.open("rb") as stream:
+    with io.BytesIO(_head(file, _NPY_HEADER)) as stream:
         try:
             major, _ = np.lib.format.read_magic(stream)
             read = np.lib.format.read_array_header_1_0
@@ -211,27 +273,29 @@ def _llmc(file: Path, head: bytes) -> Shard:
 
 
 def _megatron(file: Path, index: Path) -> Shard:
-    start = _MEGATRON_HEADER.size
-    if index.stat().st_size < start:
+    start, size = _MEGATRON_HEADER.size, storage.size(index)
+    if size < start:
         raise ValueError(f"{index} is an incomplete Megatron index")
-    _, version, code, sequences, _ = _MEGATRON_HEADER.unpack_from(head_of(index))
+    _, version, code, sequences, _ = _MEGATRON_HEADER.unpack_from(_head(index))
     if version != 1 or code not in _MEGATRON_TYPES:
         raise ValueError(
             f"{index} is a Megatron index of version {version} with type code {code}: expected "
             f"version 1 and an integer type"
         )
-    if index.stat().st_size < start + 12 * sequences:
+    if size < start + 12 * sequences:
         raise ValueError(f"{index} is too short for the {sequences:,} sequences that it declares")
     dtype, count = np.dtype(_MEGATRON_TYPES[code]), 0
     if sequences:  # the tokens end where the last sequence does
-        (length,) = np.fromfile(index, "<i4", 1, offset=start + 4 * sequences - 4).tolist()
-        (byte,) = np.fromfile(index, "<i8", 1, offset=start + 12 * sequences - 8).tolist()
+        last = lambda stop, width: int.from_bytes(
+            storage.read_range(index, stop - width, stop), "little", signed=True
+        )
+        length, byte = last(start + 4 * sequences, 4), last(start + 12 * sequences, 8)
         count = byte // dtype.itemsize + length
     return _complete(Shard(file, dtype, count), index.name)
 
 
 def _complete(shard: Shard, source: str) -> Shard:
-    size, expected = shard.file.stat().st_size, shard.offset + shard.count * shard.dtype.itemsize
+    size, expected = storage.size(shard.file), shard.offset + shard.count * shard.dtype.itemsize
     if size != expected or shard.count < 0:
         raise ValueError(
             f"{shard.file} holds {size:,} bytes, but {source} declares {shard.count:,} "
@@ -240,13 +304,17 @@ def _complete(shard: Shard, source: str) -> Shard:
     return shard
 
 
+def _head(file: Path, length: int = HEAD) -> bytes:
+    return storage.read_range(file, 0, min(length, storage.size(file)))
+
+
 def _is_index(file: Path) -> bool:
-    return file.is_file() and head_of(file).startswith(_MEGATRON)
+    return storage.is_file(file) and _head(file).startswith(_MEGATRON)
 
 
-def _data_file(file: Path) -> Path:
+def _data_file(file: Path, is_file: Callable[[Path], bool] = storage.is_file) -> Path:
     """The `.bin` of a Megatron index; any other file itself."""
-    if file.suffix == ".idx" and file.with_suffix(".bin").is_file():
+    if file.suffix == ".idx" and is_file(file.with_suffix(".bin")):
         return file.with_suffix(".bin")
     return file
 

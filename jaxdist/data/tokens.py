@@ -11,9 +11,10 @@ from typing import Literal
 
 import numpy as np
 
+from jaxdist import storage
 from jaxdist.checks import check_choice, check_fraction, check_integer, check_least
 from jaxdist.data.sources import Dataset
-from jaxdist.data.token_shards import Shard, find_shards, open_shard, raw_shard
+from jaxdist.data.token_shards import Shard, find_shards, for_each, open_shard, raw_shard
 
 _CHECKED = 2**22  # ids of each part that are checked at the start
 _CHECKED_PER_SHARD = 2**12  # at least
@@ -38,7 +39,8 @@ def tokens(
     names. The stream is cut into windows that overlap by one token, across the ends of documents
     and files, so that each token but the first is predicted once; what does not fill a window is
     dropped. Windows are read when a batch needs them. Ids are checked against the vocabulary in a
-    sample at the start, and in every batch.
+    sample at the start, and in every batch. Files in a bucket (`gs://`) are read by ranged
+    requests, and never downloaded.
 
     Args:
         path: token file to train on, or a folder or glob pattern of such shards.
@@ -68,10 +70,12 @@ def tokens(
     check_choice("format", format, ("auto", "raw"))
 
     def source(files: list[Path]) -> TokenStream:
-        if format == "raw":
-            shards = [raw_shard(file, dtype) for file in files]
-        else:
-            shards = [open_shard(file, dtype, vocabulary) for file in files]
+        def shard(file: Path) -> Shard:
+            return (
+                raw_shard(file, dtype) if format == "raw" else open_shard(file, dtype, vocabulary)
+            )
+
+        shards = for_each(shard, files, files[0])
         stream = TokenStream(shards, length, vocabulary=vocabulary)
         stream.check_sample()
         return stream
@@ -88,8 +92,8 @@ def tokens(
     else:
         test_path = os.fspath(test_path)
         test_files = find_shards("test_path", test_path)
-        held_out = {file.resolve() for file in test_files}
-        files = [file for file in files if file.resolve() not in held_out] or files
+        held_out = {_identity(file) for file in test_files}
+        files = [file for file in files if _identity(file) not in held_out] or files
         _check_one_split(path, files)
         train, test, test_option = source(files), source(test_files), f"{test_path=}"
     for option, part in ((f"{path=}", train), (test_option, test)):
@@ -101,9 +105,14 @@ def tokens(
     return Dataset(train, test, (length,), vocabulary, bytes_per_token=bytes_per_token)
 
 
+def _identity(file: Path) -> Path:
+    """The same for all paths that lead to one file."""
+    return file if storage.is_remote(file) else file.resolve()
+
+
 def _check_one_split(path: str, files: list[Path]) -> None:
     """Refuses a folder or pattern that mixes training shards with validation or test shards."""
-    root = os.path.commonpath([file.absolute() for file in files])
+    root = os.path.commonpath([os.path.abspath(file) for file in files])
     marked = [file for file in files if _HELD_OUT.search(os.path.relpath(file, root))]
     if 0 < len(marked) < len(files):
         raise ValueError(
@@ -155,8 +164,8 @@ class TokenStream:
                 places[which].append((row, slice(at - first, until - first)))
                 at = until
         rows = np.empty((len(indices), self.length + 1), np.int32)
-        for which, wanted in spans.items():
-            pieces = self._read(self.shards[which], wanted)
+        read = lambda which: self._read(self.shards[which], spans[which])
+        for which, pieces in zip(spans, for_each(read, [*spans], self.shards[0].file), strict=True):
             for place, ids in zip(places[which], pieces, strict=True):
                 rows[place] = ids
         return rows[:, :-1], rows[:, 1:]
@@ -168,8 +177,11 @@ class TokenStream:
             ValueError: if an id is not in the vocabulary.
         """
         size = max(_CHECKED // len(self.shards), _CHECKED_PER_SHARD)
-        for shard in self.shards:
+
+        def check(shard: Shard) -> None:
             self._read(shard, shard.sample(size))
+
+        for_each(check, self.shards, self.shards[0].file)
 
     @property
     def labels(self) -> np.ndarray:
@@ -207,6 +219,6 @@ class TokenFile(TokenStream):
     """
 
     def __init__(self, file: str | Path, dtype: str, length: int, start: int, stop: int):
-        self.file, self.dtype = Path(file), dtype
+        self.file, self.dtype = storage.located(file), dtype
         shard = Shard(self.file, np.dtype(dtype).newbyteorder("<"), stop)
         super().__init__([shard], length, start, stop)
