@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from jaxdist import cli, files, pictures
+from jaxdist import cli, files, pictures, storage
 
 if TYPE_CHECKING:
     from jaxdist.reporting.runs import Run
@@ -21,12 +21,14 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Reads the command line, and writes the page."""
     parser = cli.Parser(prog=PROG, description="Write an HTML page about runs.")
     parser.add_argument(
-        "--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps"
+        "--workdir", nargs="+", type=cli.location, required=True, help="folders of runs or sweeps"
     )
     parser.add_argument(
-        "--out", type=cli.path, help=f"output file (default: {PAGE} in the workdir)"
+        "--out", type=cli.location, help=f"output file (default: {PAGE} in the workdir)"
     )
-    parser.add_argument("--figures", type=cli.path, help="also write PNG and PDF plots to a folder")
+    parser.add_argument(
+        "--figures", type=cli.location, help="also write PNG and PDF plots to a folder"
+    )
     words = "legend labels: NAME=LABEL pairs, or a JSON file of them"
     parser.add_argument("--labels", nargs="+", default=[], metavar="LABEL", help=words)
     parser.add_argument("--width", choices=pictures.WIDTHS, help="plot width (default: column)")
@@ -62,10 +64,11 @@ def _check_out(out: Path) -> None:
     """Only a page is replaced by a page."""
     from jaxdist.reporting import page
 
-    if (there := files.replaceable(out)).exists():
-        with there.open("rb") as file:
-            if file.read(len(page.DOCTYPE)) != page.DOCTYPE.encode():
-                raise ValueError(f"out={str(out)!r} is there, and no page: it is not replaced")
+    doctype = page.DOCTYPE.encode()
+    if storage.is_file(there := out if storage.is_remote(out) else files.replaceable(out)):
+        length = min(len(doctype), storage.size(there))
+        if storage.read_range(there, 0, length) != doctype:
+            raise ValueError(f"out={str(out)!r} is there, and no page: it is not replaced")
 
 
 def _draw(runs: Sequence["Run"], folder: Path, labels: Mapping[str, str], width: str) -> None:

@@ -49,8 +49,8 @@ def main(argv: Sequence[str] | None = None) -> None:
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     add = parser.add_argument
-    add("--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps")
-    add("--out", type=cli.path, help="folder for the table and plot; the workdir if omitted")
+    add("--workdir", nargs="+", type=cli.location, required=True, help="folders of runs or sweeps")
+    add("--out", type=cli.location, help="folder for the table and plot; the workdir if omitted")
     add(
         "--of",
         nargs="+",

@@ -11,15 +11,14 @@ parameters are balanced first, as in the paper of LPF-SGD (`--no-balanced` does 
 """
 
 import argparse
-import dataclasses
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from jaxdist import cli, formats
+from jaxdist import cli, formats, storage
 from jaxdist._compat import flags as old_flags
-from jaxdist.reporting.folders import FILE, FOLDER, runs_in
+from jaxdist.reporting.folders import FILE, FOLDER, resolved, runs_in
 
 if TYPE_CHECKING:
     import jax
@@ -46,11 +45,11 @@ def main(argv: Sequence[str] | None = None) -> None:
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     parser.add_argument(
-        "--workdir", nargs="+", type=cli.path, required=True, help="folders of runs or sweeps"
+        "--workdir", nargs="+", type=cli.location, required=True, help="folders of runs or sweeps"
     )
     parser.add_argument(
         "--out",
-        type=cli.path,
+        type=cli.location,
         help="folder for the comparison of several runs; the sweep's sharpness/ folder if omitted",
     )
     parser.add_argument(
@@ -92,7 +91,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def _measure_all(args: argparse.Namespace) -> None:
     folders = [folder for root in args.workdir for folder in runs_in(root)]
-    folders = list({folder.resolve(): folder for folder in folders}.values())
+    folders = list({resolved(folder): folder for folder in folders}.values())
     cli.check_seeds([args.seed])
     if args.examples < 0 or args.batch_size < 1:
         raise ValueError(
@@ -119,9 +118,8 @@ def _measure_all(args: argparse.Namespace) -> None:
         report.write_run(folder / FOLDER, results[folder])
     out = args.out or (args.workdir[0] if len(folders) > 1 else next(iter(folders))) / FOLDER
     if len(folders) > 1:
-        out.mkdir(parents=True, exist_ok=True)
         report.write_comparison(out, results)
-    print(f"\n{(out / 'sharpness.md').read_text()}\n{out / 'sharpness.png'}")
+    print(f"\n{storage.read(out / 'sharpness.md').decode()}\n{out / 'sharpness.png'}")
 
 
 def read_measures(texts: Sequence[str] | None) -> dict[str, dict[str, Any]]:
@@ -142,8 +140,8 @@ def read_measures(texts: Sequence[str] | None) -> dict[str, dict[str, Any]]:
 
 def model_names(loaded: "Loaded", of: Sequence[str]) -> list[str]:
     """The models that `--of` selects, without the workers that are not finite."""
-    finite = [f"worker {i}" for i in loaded.finite_workers]
-    return [name for name in loaded.names if name in of or ("workers" in of and name in finite)]
+    finite = [f"worker {i}" for i in loaded.finite_workers] if "workers" in of else []
+    return [name for name in loaded.names if name in of or name in finite]
 
 
 def points(loaded: "Loaded", of: Sequence[str], stack: Any) -> "dict[str, Point]":
@@ -184,14 +182,13 @@ def measure(
     opened = load(folder)
     run, config = opened.run, opened.run.description
     key = str([config.get(slot) for slot in ("task", "model", "data", "precision")])
-    run = dataclasses.replace(run, task=tasks.setdefault(key, run.task))
-    opened = dataclasses.replace(opened, run=run)
+    opened = opened.with_task(tasks.setdefault(key, run.task))
+    run = opened.run
     data, sharding = _data(run, args)
     place = lambda tree: jax.device_put(tree, sharding)
     path, values = folder / FOLDER / FILE, {}
     settings = {name: getattr(args, name) for name in ("examples", "batch_size", "seed")}
     result = {"step": opened.step, "settings": settings | {"balanced": args.balanced}}
-    path.parent.mkdir(exist_ok=True)
     if (before := record.read_json(path, "sharpness")) and before | result == before:
         result, values = before, before["points"]
     result |= {"summary": record.read_json(folder / record.SUMMARY, "summary"), "points": values}
@@ -256,7 +253,7 @@ def _data(run: "Run", args: argparse.Namespace) -> "tuple[list[Any], jax.shardin
 
     from jaxdist import sharpness
 
-    source, mesh = run.dataset.train, run.workers.mesh
+    source, mesh = run.trained_on, run.workers.mesh
     number = min(args.examples or len(source), len(source))
     order = np.random.default_rng(args.seed).permutation(len(source))[:number]
     examples = source[np.sort(order)]

@@ -49,14 +49,17 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--configs", nargs="+", help="recipe names, patterns ('digits_*') or files")
     parser.add_argument("--seeds", help="random seeds to train with", metavar="SEED")
     parser.add_argument(
-        "--workdir", type=cli.path, help="folder for the runs and for the comparison"
+        "--workdir",
+        type=cli.location,
+        help="folder or gs:// address for the runs and the comparison",
     )
     parser.add_argument(
         "--bytes_budget",
         help="choose each rule's period so that a worker sends at most this many bytes",
     )
+    cli.add_unfinished_status(parser)
     asked = cli.peek(parser, argv, "configs")
-    with cli.clean_errors(asked.traceback):
+    with cli.clean_errors(asked.traceback, asked.unfinished_status):
         cli.run_imports(asked.imports)
         _sweep(argv, asked)
 
@@ -263,7 +266,7 @@ def _arguments(default: "Config") -> type:
 
         Attributes:
             configs: Recipe names, patterns such as 'digits_*', or paths of .py files.
-            workdir: Folder for the runs and for the comparison.
+            workdir: Folder or gs:// address for the runs and for the comparison.
             parts: Replace components in every recipe, such as 'shards=dirichlet(alpha=0.1)'.
             imports: Python files that register your own components.
             seeds: Random seeds to train with, replacing the recipe's seed.
@@ -274,10 +277,13 @@ def _arguments(default: "Config") -> type:
             bytes_budget: Give each rule the shortest period at which a worker sends at most this
                 many bytes in the whole run.
             target: Report in the table when each run first reached this target. A number refers to
-                the task's primary metric, such as test accuracy. For any other evaluation metric,
-                write NAME=VALUE (such as test_loss=0.5), 'NAME>=VALUE' or 'NAME<=VALUE'.
+                the task's primary metric: on the validation split if all runs have one, otherwise
+                on the test set. For any other evaluation metric, write NAME=VALUE (such as
+                test_loss=0.5), 'NAME>=VALUE' or 'NAME<=VALUE'.
             progress: Show a progress bar for each run.
             allow_changed_data: Resume runs although the data differs from what they trained on.
+            unfinished_status: Exit status of a run that saved and stopped early on SIGTERM. Use 75
+                so that a scheduler can tell it from a finished run.
             traceback: Show the full traceback of an error.
         """
 
@@ -293,6 +299,7 @@ def _arguments(default: "Config") -> type:
         target: str | None = None
         progress: bool = True
         allow_changed_data: bool = False
+        unfinished_status: int = 0
         traceback: bool = False
 
     return Arguments

@@ -87,7 +87,7 @@ def train(
 
     Args:
         name: a recipe's name, or the path of a `.py` configuration or of a run's `config.json`.
-        workdir: the folder for metrics, plots and checkpoints.
+        workdir: the folder or `gs://` address for metrics, plots and checkpoints.
         imports: Python files that register your own components, as `--import` takes.
         progress: whether to show a progress bar.
         allow_changed_data: whether to resume although the data is not what the run was trained on.
@@ -133,17 +133,19 @@ def train(
 
 
 def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":
-    from jaxdist.checks import local_path
+    from jaxdist import storage
     from jaxdist.config import Config, read_run
 
     if name.endswith(".py"):
         name = old_configs.of_path(name, available())
     if (old := old_configs.replacement(name)) is not None:
         return _of_old_name(old, rule, algorithm)
-    path = local_path("config", name)
-    if name.endswith((".py", ".json")) and not path.is_file():
+    path = storage.path("config", name)
+    if name.endswith((".py", ".json")) and not storage.is_file(path):
         raise ValueError(f"config={name!r} is not a file: allowed is a file or a config's name")
-    if path.is_dir() and name not in available():
+    if storage.is_remote(path) and not name.endswith(".json"):
+        raise ValueError(f"config={name!r}: in a bucket, only a run's config.json can be read")
+    if not storage.is_remote(path) and path.is_dir() and name not in available():
         run = f", as {path / 'config.json'}" if (path / "config.json").is_file() else ""
         raise ValueError(f"config={name!r} is a folder: allowed is a file{run}, or a config's name")
     if name.endswith(".json"):

@@ -22,7 +22,8 @@ class Chart(NamedTuple):
 def charts_of(headline: Headline) -> list[Chart]:
     """The charts of what all runs report."""
     loss = f"loss ({headline.loss_unit})" if headline.loss_unit else "loss"
-    score = headline.title + (f" ({headline.unit})" if headline.unit else "")
+    unit = f" ({headline.unit})" if headline.unit else ""
+    score, held_out = headline.title + unit, comparison.title(headline.validation) + unit
     test, scale = headline.test, headline.scale
     of = ", over the workers"
     return [
@@ -30,6 +31,10 @@ def charts_of(headline: Headline) -> list[Chart]:
         Chart("loss", "step", f"{loss}, training, of one step{of}", True),
         Chart("test_loss", "step", f"{loss}, test, mean of the workers' models", True),
         Chart(test, "step", f"{score}, mean of the workers' models", False, scale),
+        Chart("validation_loss", "step", f"{loss}, validation, mean of the workers' models", True),
+        Chart(
+            headline.validation, "step", f"{held_out}, mean of the workers' models", False, scale
+        ),
         Chart(headline.workers, "step", f"{score}, workers alone, over the workers", False, scale),
         Chart(headline.center, "step", f"{score}, model at the rule's centre", False, scale),
         *(Chart(test, across, score, False, scale) for across in list(ACROSS)[1:]),
@@ -46,10 +51,12 @@ def columns_of(headline: Headline) -> dict[str, tuple[str, float, str]]:
     test, mean, worst, center, *_ = comparison.measures(headline)
     form = headline.scale, headline.unit
     return {
+        comparison.title(headline.validation): (headline.validation, *form),
         headline.title: (test, *form),
         "mean worker": (mean, *form),
         "worst worker": (worst, *form),
         "at the centre": (center, *form),
+        "validation loss": ("validation_loss", 1, ""),
         "test loss": ("test_loss", 1, ""),
         "consensus distance before a sync": ("consensus_before_sync", 1, ""),
         "consensus distance at the end": ("consensus_distance", 1, ""),

@@ -2,13 +2,13 @@
 
 import contextlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from jaxdist import clock, files, formats, pictures
+from jaxdist import clock, files, formats, pictures, storage
 from jaxdist.clock import Timeline
 from jaxdist.reporting import panels
 from jaxdist.reporting.seeds import spread
@@ -19,19 +19,43 @@ from jaxdist.training.targets import Target
 CLOCKS = tuple(panels.CLOCKS)
 
 
-def measures(headline: Headline) -> tuple[str, ...]:
-    """What runs are compared by."""
+def scores(headline: Headline) -> tuple[str, ...]:
+    """The measures of a run's models; a run has only those that it evaluates."""
     return (
         headline.test,
         f"mean_worker_{headline.name}",
         f"worst_worker_{headline.name}",
         headline.center,
         "test_loss",
-        "consensus_before_sync",
-        "consensus_distance",
-        "bytes_sent_per_worker",
-        *CLOCKS,
+        headline.validation,
+        "validation_loss",
     )
+
+
+def measures(headline: Headline) -> tuple[str, ...]:
+    """What runs are compared by."""
+    others = "consensus_before_sync", "consensus_distance", "bytes_sent_per_worker"
+    return (*scores(headline), *others, *CLOCKS)
+
+
+def criterion(summaries: Iterable[Mapping[str, Any]], headline: Headline) -> str:
+    """The measure that ranks runs: the validation metric if all have it, else the test metric.
+
+    A run that has no score yet, or has diverged, does not count.
+
+    Example:
+        >>> both = {"test_accuracy": 0.8, "validation_accuracy": 0.9}
+        >>> criterion([both, {}], ACCURACY), criterion([both, {"test_accuracy": 0.7}], ACCURACY)
+        ('validation_accuracy', 'test_accuracy')
+    """
+    scored = [each for each in summaries if headline.test in each]
+    validated = scored and all(headline.validation in each for each in scored)
+    return headline.validation if validated else headline.test
+
+
+def title(measure: str) -> str:
+    """What tables call a measure, as "validation accuracy"."""
+    return measure.replace("_", " ")
 
 
 def common(workdirs: Sequence[str | Path]) -> Headline:
@@ -60,14 +84,18 @@ def write(
         names: the configurations.
         seeds: the seeds that each was trained with.
         target: a number, or `NAME>=NUMBER` and its like; the table then has when it was reached.
+            A number alone refers to the metric that ranks the runs; see `criterion`.
     """
-    workdir = Path(workdir)
+    workdir = storage.located(workdir)
+    if target is not None:
+        every = [workdir / name / f"seed_{seed}" for name in names for seed in seeds]
+        target = _of_criterion(target, every)
     summaries, logs, missing, compared = {}, {}, [], []
     for name in names:
         folders = {seed: workdir / name / f"seed_{seed}" for seed in seeds}
         diverged = [seed for seed in seeds if record.divergence(folders[seed]) is not None]
         others = [seed for seed in seeds if seed not in diverged]
-        there = [seed for seed in others if (folders[seed] / record.SUMMARY).exists()]
+        there = [seed for seed in others if storage.is_file(folders[seed] / record.SUMMARY)]
         missing += [f"{name}/seed_{seed}" for seed in others if seed not in there]
         compared += [folders[seed] for seed in there + diverged]
         if there:
@@ -93,7 +121,17 @@ def write(
         print(figure)
     else:
         for stale in (figure, figure.with_suffix(".pdf")):
-            stale.unlink(missing_ok=True)
+            storage.remove(stale)
+
+
+def _of_criterion(target: str, runs: Sequence[Path]) -> str:
+    """A target in which a number alone names the validation metric, if that ranks these runs."""
+    ended = {run: record.read_json(run / record.SUMMARY, "summary") for run in runs}
+    if "=" in target or not (ended := {run: each for run, each in ended.items() if each}):
+        return target
+    headline = common([*ended])
+    is_validated = criterion(ended.values(), headline) == headline.validation
+    return f"{headline.validation}={target}" if is_validated else target
 
 
 def _without_means(summary: Mapping[str, Any], diverged: Sequence[int]) -> dict[str, Any]:
@@ -109,9 +147,9 @@ def check_replaceable(workdir: str | Path) -> None:
 
     Each entry carries the format version, because the top-level keys name the configurations.
     """
-    path = Path(workdir) / "comparison.json"
+    path = storage.located(workdir) / "comparison.json"
     with contextlib.suppress(OSError, json.JSONDecodeError, UnicodeDecodeError):
-        content = json.loads(path.read_text()) if path.is_file() else {}
+        content = json.loads(storage.read(path)) if storage.is_file(path) else {}
         for entry in [content, *content.values()] if isinstance(content, dict) else []:
             formats.opened("comparison", entry, path)
 
@@ -124,7 +162,7 @@ def summarize(runs: Sequence[str | Path], target: str | None = None) -> dict[str
         target: as of `write`; the measures "train_seconds_to_target" and, on a virtual clock,
             "virtual_seconds_to_target" are when an evaluation first reached it, NaN if none did.
     """
-    folders = [Path(run) for run in runs]
+    folders = [storage.located(run) for run in runs]
     headline = common(folders)
     goal = None if target is None else targets.read(target, headline)
     summaries = [_summary(run, goal, headline) for run in folders]
@@ -148,7 +186,7 @@ def table(
     headline: Headline = ACCURACY,
     target: str | None = None,
 ) -> str:
-    """A Markdown table, the best mean headline first, without columns that no run has.
+    """A Markdown table, the best mean `criterion` first, without columns that no run has.
 
     Args:
         summaries: what `summarize` gives for each configuration, with its "seeds".
@@ -160,6 +198,7 @@ def table(
     score = lambda of: spread(of["values"], headline.scale, headline.unit)
     test, mean, worst, center, *_ = measures(headline)
     columns = {
+        title(headline.validation): (headline.validation, score),
         headline.title: (test, score),
         "mean worker": (mean, score),
         "worst worker": (worst, score),
@@ -180,9 +219,10 @@ def table(
     if "consensus_before_sync" not in (measure for measure, _ in columns.values()):
         columns = {"consensus distance" * (h == "at the end") or h: c for h, c in columns.items()}
     rows = [("configuration", *columns), ("---",) * (1 + len(columns))]
-    rank = lambda item: headline.rank(item[1][headline.test]["mean"])
     diverged = {name: of for name, of in summaries.items() if of.get("diverged")}
     summaries = {name: of for name, of in summaries.items() if name not in diverged}
+    by = criterion(summaries.values(), headline)
+    rank = lambda item: headline.rank(item[1][by]["mean"])
     for name, of in sorted(summaries.items(), key=rank):
         cells = [show(of[measure]) if measure in of else "" for measure, show in columns.values()]
         rows.append((name, *cells))
@@ -198,6 +238,9 @@ def table(
         "workers: in a graph some have more neighbours. Training seconds are without compiling,",
         "evaluating and saving, on a machine that all runs may have shared.",
     ]
+    if any(headline.validation in of for of in summaries.values()):
+        why = "" if by == headline.validation else ", as not all have a validation split"
+        notes.append(f"Configurations are ranked by {title(by)}{why}.")
     if target is not None:
         notes.append(f"The target is {targets.read(target, headline)} in an evaluation.")
     if uneven := [name for name, of in summaries.items() if isinstance(of.get("steps"), list)]:
@@ -224,7 +267,9 @@ def plot_timelines(timelines: Mapping[str, Timeline], path: str | Path) -> None:
 
 
 def of_workers(summary: Mapping[str, Any], headline: Headline) -> dict[str, float]:
-    """The mean and the worst of the workers' own models."""
+    """The mean and the worst of the workers' own models; nothing if they were not scored."""
+    if headline.workers not in summary:
+        return {}
     each = np.array(summary[headline.workers], float)  # null is NaN
     worst = each.min() if headline.higher_is_better else each.max()
     _, mean_name, worst_name, *_ = measures(headline)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from jaxdist import pictures
+from jaxdist import pictures, storage
 from jaxdist.names import lookup
 from jaxdist.reporting import seeds
 from jaxdist.reporting.seeds import Lines
@@ -79,8 +79,7 @@ def draw(
     Returns:
         The PNGs.
     """
-    folder = Path(folder)
-    folder.mkdir(parents=True, exist_ok=True)
+    folder = storage.located(folder)
     drawn = _with_values(runs, headline)
     for name, panel in drawn.items():
         _figure(runs, [panel], folder / f"{name}.png", labels, pictures.WIDTHS[width], 1)
@@ -149,7 +148,7 @@ def read_labels(given: Sequence[str], names: Sequence[str]) -> dict[str, str]:
             labels[name] = text[len(name) + 1 :]
             continue
         try:
-            pairs = json.loads(Path(text).read_text())
+            pairs = json.loads(storage.read(storage.path("labels", text)))
         except (OSError, ValueError) as error:
             raise ValueError(f"labels={text!r}: allowed are NAME=LABEL or JSON ({error})") from None
         if not isinstance(pairs, dict):

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from jaxdist import storage
 from jaxdist.reporting import comparison, page, seeds
 from jaxdist.reporting.charts import ACROSS, NOTE, charts_of, columns_of
 from jaxdist.reporting.folders import FILE, FOLDER
@@ -33,19 +34,18 @@ def render(
     labels = labels or {}
     summaries = {run.name: summarize(run) for run in runs}
     headline = comparison.common([run.folder for run in runs])
-    score = lambda run: float(
-        np.array(summaries[run.name].get(headline.test), float)
-    )  # none is NaN
+    by = comparison.criterion((summaries[run.name] for run in runs if not run.diverged), headline)
+    score = lambda run: float(np.array(summaries[run.name].get(by), float))  # None is NaN
     runs = sorted(runs, key=lambda run: headline.rank(score(run)))
     groups = list(dict.fromkeys(run.group for run in runs))
     colors = {run.name: groups.index(run.group) for run in runs}
     title = runs[0].name if len(runs) == 1 else f"{len(runs)} runs"
     sections = {
         "Over the seeds": _over_seeds(runs, summaries, colors, labels, headline),
-        "Summary": _summary(runs, summaries, colors, headline),
+        "Summary": _summary(runs, summaries, colors, headline, by),
         "Curves": _curves(runs, colors, labels, headline),
         "What the rule reports": (_rule(run, headline) for run in runs),
-        "Timelines on the virtual clock": map(_timelines, map(Path, workdirs)),
+        "Timelines on the virtual clock": map(_timelines, map(storage.located, workdirs)),
         "Sharpness": map(_sharpness, runs),
         "Configuration": _compare("option", {run.name: run.config for run in runs}),
         "Environment": _compare("of", {run.name: run.environment for run in runs}),
@@ -97,6 +97,7 @@ def _summary(
     summaries: Mapping[str, Mapping[str, Any]],
     colors: Mapping[str, int],
     headline: Headline,
+    by: str,
 ) -> Iterator[Markup]:
     every = columns_of(headline).items()
     columns = {head: of for head, of in every if any(of[0] in f for f in summaries.values())}
@@ -114,7 +115,7 @@ def _summary(
         cells = (_number(of[m], *form) if m in of else "" for m, *form in columns.values())
         rows.append((name, *options, steps, *cells))
     heads = "run", "rule", "workers", "steps", *columns
-    yield page.table(f"One row a run, the best {headline.title} first", heads, rows)
+    yield page.table(f"One row a run, the best {comparison.title(by)} first", heads, rows)
     yield tag("p", NOTE.format(title=headline.title.capitalize()), class_="faint")
     for run in (run for run in runs if not run.finished):
         last = {"step": 0, "epoch": 0} | (run.lines[-1] if run.lines else {})
@@ -212,9 +213,9 @@ def _followed(x: np.ndarray, leaders: np.ndarray) -> list[Curve]:
 
 def _timelines(workdir: Path) -> Markup | None:
     """The picture that a sweep has drawn."""
-    if not (path := workdir / TIMELINES).is_file():
+    if not storage.is_file(path := workdir / TIMELINES):
         return None
-    source = f"data:image/png;base64,{base64.b64encode(path.read_bytes()).decode()}"
+    source = f"data:image/png;base64,{base64.b64encode(storage.read(path)).decode()}"
     caption = f"When the workers of {workdir} compute, wait and communicate"
     return tag("figure", tag("figcaption", caption), tag("img", src=source, alt=caption))
 

@@ -2,13 +2,14 @@
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, NamedTuple
 
 import numpy as np
 
+from jaxdist import storage
 from jaxdist.reporting import comparison
-from jaxdist.reporting.folders import runs_in
+from jaxdist.reporting.folders import resolved, runs_in
 from jaxdist.training import metrics, record
 from jaxdist.training.plots import lines_with, series
 
@@ -47,10 +48,10 @@ def read(workdirs: Sequence[str | Path]) -> list[Run]:
     Raises:
         ValueError: if a folder holds none, or a file in one is not what a run writes.
     """
-    folders = list(dict.fromkeys(run.resolve() for root in workdirs for run in runs_in(root)))
+    folders = list(dict.fromkeys(resolved(run) for root in workdirs for run in runs_in(root)))
     of_seed = lambda folder: folder.name.startswith("seed_")
     roots = [folder.parent.parent if of_seed(folder) else folder.parent for folder in folders]
-    common = os.path.commonpath(roots)
+    common = os.path.commonpath([_rooted(root) for root in roots])
     runs = []
     for folder in folders:
         saved = record.read_config(folder / record.CONFIG)
@@ -59,14 +60,21 @@ def read(workdirs: Sequence[str | Path]) -> list[Run]:
         lines = metrics.read(folder / record.METRICS)
         if any(not isinstance(line.get("step"), int) for line in lines):
             raise ValueError(f"{folder / record.METRICS}: a line has no 'step'")
-        name = folder.relative_to(common).as_posix()
+        name = _rooted(folder).relative_to(common).as_posix()
         group = name.rpartition("/seed_")[0] if of_seed(folder) else name
         config = flatten(saved.pop("config"))
         saved.pop("dataset", None)
         diverged = record.divergence(folder) is not None
-        finished = (folder / record.SUMMARY).exists() and not diverged
+        finished = storage.is_file(folder / record.SUMMARY) and not diverged
         runs.append(Run(name, group, folder, config, flatten(saved), lines, finished, diverged))
     return runs
+
+
+def _rooted(folder: Path) -> PurePath:
+    """A folder as an absolute path, by which runs on disks and in buckets are named together."""
+    return (
+        PurePath(str(folder).replace("gs://", "/gs/", 1)) if storage.is_remote(folder) else folder
+    )
 
 
 def flatten(plain: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
@@ -90,10 +98,10 @@ def summarize(run: Run) -> dict[str, Any]:
         known = comparison.measures(record.headline(run.folder))
         return values | {m: values[m]["mean"] for m in known if m in values}
     values = {"steps": 0} | {name: value for line in run.lines for name, value in line.items()}
-    if (headline := record.headline(run.folder)).workers in values:
-        values |= comparison.of_workers(values, headline)
+    headline = record.headline(run.folder)
+    values |= comparison.of_workers(values, headline)
     if run.diverged:  # its last evaluation may well have been good
-        scores = {*comparison.measures(headline)[:5]} & {headline.test, *values}
+        scores = {*comparison.scores(headline)} & {headline.test, *values}
         values |= dict.fromkeys(scores, np.nan)
     sent = values.get("bytes_sent", 0)
     return values | {"steps": values.get("step", 0), "bytes_sent_per_worker": sent}

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import files, formats, sharpness
+from jaxdist import files, formats, sharpness, storage
 from jaxdist.reporting.panels import dots
 from jaxdist.tasks import Headline
 from jaxdist.training import metrics
@@ -23,7 +23,7 @@ def write_run(folder: str | Path, result: Result) -> None:
         folder: where they go.
         result: what `jaxdist sharpness.measure` returns.
     """
-    folder, points = Path(folder), result["points"]
+    folder, points = storage.located(folder), result["points"]
     names = _measures(points.values())
     rows = [(name, [_with_error(point.get(name)) for point in points.values()]) for name in names]
     notes = f"At step {result['step']}; {_settings(result)} The value +- its standard error."
@@ -44,7 +44,7 @@ def write_comparison(folder: str | Path, results: Mapping[Path, Result]) -> None
         folder: where they go.
         results: what `jaxdist sharpness.measure` returns, by the run's folder.
     """
-    folder = Path(folder)
+    folder = storage.located(folder)
     groups: dict[str, list[Result]] = {}
     for run, result in results.items():
         name = run.parent.name if run.name.startswith("seed_") else run.name
