@@ -1,9 +1,8 @@
 """What a configuration will do on accelerators that are not there, before they are rented.
 
-`jaxdist preflight --config digits --rule mgrawa --on v5e:4x4` compiles the steps, the
-syncs and the evaluation for that machine with its own compiler, and says what they need and send,
-and how long they take at best. Several rules or machines make one table of them. Nothing is trained
-and nothing written.
+`jaxdist preflight --config digits --rule mgrawa --on v5e:4x4` compiles the run's programs for that
+machine with its own compiler, and says whether they fit, what they send, and how long they take at
+best. Several rules or machines make one table of them. Nothing is trained and nothing written.
 """
 
 import argparse
@@ -16,12 +15,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from jaxdist import cli
 from jaxdist.cli import flags
-from jaxdist.reporting.preflight import show, show_all
+from jaxdist.reporting.preflight import progress, show, show_all
 
 if TYPE_CHECKING:
     from jaxdist.config import Config
 
 PROG = "jaxdist preflight"
+DOES_NOT_FIT = 4
+"""The exit status if any of the runs needs more memory than its chips have."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -75,7 +76,7 @@ def _preflight(argv: Sequence[str], given: argparse.Namespace) -> None:
 
     jax.config.update("jax_platforms", "cpu")  # the machines are not there
 
-    from jaxdist.preflight import preflight, target
+    from jaxdist.preflight import preflight, target, without_data
 
     read = lambda rule: _arguments(argv, cli.load(given.config, given.parts, rule), given.config)
     asked = {rule: read(rule) for rule in given.rules or [None]}
@@ -84,12 +85,22 @@ def _preflight(argv: Sequence[str], given: argparse.Namespace) -> None:
         machine = dataclasses.replace(machine, chip=_chip(machine.chip, arguments.chip))
         config = _placed(arguments.run, len(machine.devices), "workers" in names)
         name = given.config + (f", {rule}" if rule else "")
-        report = preflight(_build(config, machine.devices), machine)
+        config, assumed = without_data(config, arguments.shapes)
+        print(f"Compiling {name} for {machine.name}. {assumed or ''}".strip(), file=sys.stderr)
+        run = _build(config, machine.devices)
+        options = {"saved_workers": arguments.saved_workers, "quick": arguments.quick}
+        try:
+            report = preflight(run, machine, show=progress, **options)
+        except jax.errors.JaxRuntimeError as error:
+            (first, *_), notes = str(error).splitlines(), getattr(error, "__notes__", [])
+            raise ValueError(" ".join(["the compiler failed", *notes]) + f": {first}") from error
         show(name, report)
         found.append((name, report))
     if len(found) > 1:
         show_all(found)
     print(json.dumps([{"name": name} | report.plain() for name, report in found]))
+    if any(report.missing for _, report in found):
+        raise SystemExit(DOES_NOT_FIT)
 
 
 def _build(config: "Config", devices: Sequence[Any]) -> Any:
@@ -127,6 +138,8 @@ def _chip(chip: Any, assumed: Assumed) -> Any:
 def _arguments(argv: Sequence[str], default: "Config", config: str) -> tuple[Any, list[str]]:
     import tyro
 
+    from jaxdist.preflight import Shapes
+
     @dataclasses.dataclass(frozen=True)
     class Arguments:
         """Compile a recipe ahead of time for TPUs or GPUs, without access to them.
@@ -139,6 +152,11 @@ def _arguments(argv: Sequence[str], default: "Config", config: str) -> tuple[Any
             rules: Rules to compare, such as easgd or 'easgd(period=8)'.
             imports: Python files that register your own components.
             chip: Hardware figures that the estimates assume.
+            shapes: The shapes of a data set whose files are not on this machine.
+            saved_workers: Also check resuming from a checkpoint with this many workers. The default
+                is base_workers, if set.
+            quick: Compile for TPUs with the least optimisation. This is several times faster, but
+                the figures are approximate.
             traceback: Show the full traceback of an error.
         """
 
@@ -149,6 +167,9 @@ def _arguments(argv: Sequence[str], default: "Config", config: str) -> tuple[Any
         rules: Annotated[tuple[str, ...], tyro.conf.arg(name="rule")] = ()
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
         chip: Assumed = Assumed()
+        shapes: Shapes = dataclasses.field(default_factory=Shapes)
+        saved_workers: int | None = None
+        quick: bool = False
         traceback: bool = False
 
     asked = cli.check_flags(argv, Arguments, default, config)

@@ -9,6 +9,7 @@ from jaxdist.preflight.estimate import Estimate, estimate
 from jaxdist.preflight.hlo import Sending, sendings
 from jaxdist.preflight.programs import Memory, Program
 from jaxdist.preflight.report import Report, preflight
+from jaxdist.preflight.stand_in import Shapes, without_data
 from jaxdist.preflight.targets import CHIPS, Chip, Target, target
 
 __all__ = [
@@ -19,9 +20,11 @@ __all__ = [
     "Program",
     "Report",
     "Sending",
+    "Shapes",
     "Target",
     "estimate",
     "preflight",
     "sendings",
     "target",
+    "without_data",
 ]

@@ -2,10 +2,11 @@
 
 import contextlib
 import dataclasses
+import functools
 import math
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 import jax
 import numpy as np
@@ -13,11 +14,13 @@ import numpy as np
 from jaxdist.models import attention
 from jaxdist.preflight.flops import flops, product_bytes
 from jaxdist.preflight.hlo import Sending, matrix_products, sendings
+from jaxdist.preflight.refusal import refusal
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
-from jaxdist.training import Run, evaluate
+from jaxdist.training import Run, checkpoint, evaluate, log, resize
 from jaxdist.training.feed import Feed
 from jaxdist.training.state import abstract
+from jaxdist.training.state import programs as creation
 from jaxdist.training.step import make_step
 from jaxdist.training.ways import EveryStep, Rounds
 from jaxdist.training.ways.rounds import round_program
@@ -28,6 +31,13 @@ HORIZON = 4096
 WITHOUT_TRIALS = {"xla_gpu_enable_triton_gemm": False}
 """For GPUs: XLA finds the tiles of its own matrix products by trying them, and without a GPU some
 are refused ("Couldn't find output tile sizes"); cuBLAS brings its own."""
+QUICK = {"xla_optimization_level": "EFFORT_O0"}
+"""For TPUs, whose compiler spends most of its time generating code for large arrays."""
+NEAR = 0.8
+"""Share of a chip's memory from which a quickly compiled program is compiled again in full."""
+
+Show = Callable[[str, "Program | None"], None]
+"""Is given a program's name and None before it is compiled, and the `Program` afterwards."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -41,6 +51,8 @@ class Memory:
         temporaries: what it needs while it runs, activations first of all, and results that do not
             take the place of what it is given.
         code: the program itself.
+        resident: arrays that stay on the chip meanwhile: prefetched batches, the mean and centre
+            during an evaluation, and the saved state during a resize.
     """
 
     parameters: int
@@ -48,6 +60,7 @@ class Memory:
     batch: int
     temporaries: int
     code: int
+    resident: int = 0
 
     @property
     def total(self) -> int:
@@ -60,8 +73,8 @@ class Program:
     """A compiled program of a run.
 
     Attributes:
-        name: "local step", "sync", "round" or "evaluation".
-        steps: training steps in it; 0 for an evaluation.
+        name: "step", "local step", "sync", "round", or a key of `around_the_step`.
+        steps: training steps in it; 0 for the programs around the step.
         seconds: how long it took to compile here.
         memory: on each chip. Step by step, a local step and a sync are branches of one program,
             and both have the memory of that.
@@ -73,6 +86,8 @@ class Program:
         products: matrix products and convolutions, as often as they run.
         sendings: its collectives.
         attention: what computes attention, "cuDNN" or "XLA"; None without any.
+        capacity: if the compiler refused the program for lack of memory, the bytes that it allows.
+            `memory` is then a lower bound, and nothing is known of operations and collectives.
     """
 
     name: str
@@ -84,6 +99,7 @@ class Program:
     products: int
     sendings: tuple[Sending, ...]
     attention: str | None = None
+    capacity: int | None = None
 
 
 def moments(run: Run, traffic: Traffic) -> dict[str, int]:
@@ -106,40 +122,93 @@ def bytes_by_step(traffic: Traffic, steps: np.ndarray) -> np.ndarray:
     return each @ traffic.due(steps)
 
 
-def compile_programs(run: Run, traffic: Traffic) -> list[Program]:
-    """Compiles a run's local step, its largest sync, its round if it has rounds, its evaluation.
+def around_the_step(run: Run, saved_workers: int | None = None) -> dict[str, jax.stages.Lowered]:
+    """Every program besides its steps that a run executes on its model, lowered from shapes.
+
+    Args:
+        run: the run.
+        saved_workers: the workers of a checkpoint that it resumes from; None for its own number.
+    """
+    resizing = resize.programs(run, saved_workers) if run.revive_every or saved_workers else {}
+    if not run.revive_every:
+        resizing.pop("revive", None)
+    watching = log.programs(run) | checkpoint.programs(run)
+    return evaluate.programs(run) | creation(run) | watching | resizing
+
+
+def compile_programs(
+    run: Run,
+    traffic: Traffic,
+    *,
+    saved_workers: int | None = None,
+    quick: bool = False,
+    memory: float = math.inf,
+    show: Show = lambda name, program: None,
+) -> list[Program]:
+    """Compiles a run's local step, largest sync and round, then the programs `around_the_step`.
+
+    If the compiler refuses a step for lack of memory, that step is the only result.
 
     Args:
         run: built on the devices of a `Target`.
         traffic: what it sends.
+        saved_workers: the workers of a checkpoint that it resumes from; None for its own number.
+        quick: whether a TPU compiler optimises least. Otherwise it does so only for programs whose
+            time is not estimated and which stay well below `memory`.
+        memory: the bytes of a chip.
+        show: is told of each program.
 
     Raises:
         ValueError: if its rule does not fit the workers.
     """
-    state, batch = abstract(run), Feed(run).shapes
-    period, steps = run.probe_period, moments(run, traffic)
-    probe = lambda at: batch if period is not None and (at + 1) % period == 0 else None
-    programs = [compile_step(run, name, at) for name, at in steps.items()]
-    if isinstance(run.way, EveryStep) and any(due for due, _ in traffic.entries):
-        memory = compile_step(run, "step").memory  # of the one program that has all as branches
-        programs = [dataclasses.replace(program, memory=memory) for program in programs]
-    if isinstance(run.way, Rounds):
-        start = min(steps.get("sync", 0), max(run.steps - run.way.steps, 0))
-        if not traffic.delayed:
-            start = max(start + 1 - run.way.steps, 0)
-        batches = [(batch, probe(at)) for at in range(start, start + run.way.steps)]
-        arguments = (state.shared, state.own, batches)
-        program = round_program(run, traffic, start)
-        programs.append(_compiled(run, "round", run.way.steps, program, arguments, batches))
-    prepare, score = evaluate.programs(run)
-    own = (state.params, state.model_state)
-    shapes = jax.eval_shape(prepare, *own, state.opt_state)
-    (whole, _), (statistics, totals) = evaluate.placed(run, shapes)
-    shared = whole, evaluate.chunk_shapes(run)
-    besides = shared, statistics, totals
-    arguments = (shared, own, statistics, totals)
-    programs.append(_compiled(run, "evaluation", 0, score, arguments, besides))
+    fast = QUICK if _platform(run) == "tpu" else {}
+    effort = fast if quick else {}
+    steps: dict[str, Program] = {}
+    for name, make in step_programs(run, traffic, effort):
+        show(name, None)
+        steps[name] = make()
+        show(name, steps[name])
+        if steps[name].capacity is not None:
+            return [steps[name]]
+    if whole := steps.pop("step", None):  # what is run: local step and sync are its branches
+        for name in steps.keys() - {"round"}:
+            steps[name] = dataclasses.replace(steps[name], memory=whole.memory)
+    programs = sorted(steps.values(), key=lambda program: program.name == "round")
+    kept = 0
+    for name, lowered in around_the_step(run, saved_workers).items():
+        show(name, None)
+        options = effort if name == "evaluation" else fast
+        held = _held(run, name, lowered, saved_workers, kept)
+        program = _compiled(run, name, 0, lowered, held, options)
+        if options != effort and (program.capacity or program.memory.total > NEAR * memory):
+            program = _compiled(run, name, 0, lowered, held, effort)
+        if name == "evaluation: prepare":
+            kept = len(lowered.out_info[0]) * program.memory.parameters  # the mean and the centre
+        if name == "evaluation":
+            program = _counted(run, program, _scoring(run, lowered))
+        show(name, program)
+        programs.append(program)
     return programs
+
+
+def step_programs(
+    run: Run, traffic: Traffic, options: dict[str, Any]
+) -> Iterator[tuple[str, Callable[[], Program]]]:
+    """The programs that train, each with what compiles it; the one that needs most comes first."""
+    chosen: dict[str, int | None] = {**moments(run, traffic)}
+    if isinstance(run.way, Rounds):
+        length, start = run.way.steps, chosen.get("sync") or 0
+        start = min(start, max(run.steps - length, 0))
+        if not traffic.delayed:
+            start = max(start + 1 - length, 0)
+        state, batches = abstract(run), [_given(run, at) for at in range(start, start + length)]
+        arguments = state.shared, state.own, batches
+        program = round_program(run, traffic, start)
+        yield "round", lambda: _step(run, "round", length, program, arguments, batches, options)
+    if isinstance(run.way, EveryStep) and any(due for due, _ in traffic.entries):
+        chosen = {"step": None} | chosen
+    for name, at in chosen.items():
+        yield name, functools.partial(compile_step, run, name, at, **options)
 
 
 def compile_step(run: Run, name: str, at: int | None = None, **options: Any) -> Program:
@@ -147,60 +216,143 @@ def compile_step(run: Run, name: str, at: int | None = None, **options: Any) -> 
 
     `options` are the compiler's.
     """
+    given = _given(run, at)
+    step = jax.jit(make_step(run), donate_argnums=0, keep_unused=True)
+    with contextlib.nullcontext() if at is None else at_step(at):
+        return _step(run, name, 1, step, (abstract(run), *given), given, options)
+
+
+def _given(run: Run, at: int | None) -> tuple[Any, Any]:
+    """The shapes of a step's batch and probe batch; for None, of a step that has both."""
     batch, period = Feed(run).shapes, run.probe_period
     probed = period is not None and (at is None or (at + 1) % period == 0)
-    given = batch, batch if probed else None
-    step = jax.jit(make_step(run), donate_argnums=0, keep_unused=True)
-    return _compiled(run, name, 1, step, (abstract(run), *given), given, at, **options)
+    return batch, batch if probed else None
+
+
+def _step(
+    run: Run,
+    name: str,
+    steps: int,
+    program: Any,
+    arguments: Sequence[Any],
+    batches: Any,
+    options: dict[str, Any],
+) -> Program:
+    traced = program.trace(*arguments)
+    held = dataclasses.replace(_state(run), batch=bytes_on_a_chip(batches))
+    given = bytes_on_a_chip(arguments)
+    found = _compiled(run, name, steps, traced.lower(), _Held(held, given), options)
+    return _counted(run, found, traced.jaxpr)
+
+
+class _Held(NamedTuple):
+    """What a chip holds around a program, as far as shapes tell.
+
+    Attributes:
+        memory: all but the temporaries and the code.
+        known: the bytes of `memory` that are arguments or results of the program.
+        makes_state: whether the results are the state, which `memory` includes.
+    """
+
+    memory: Memory
+    known: int
+    makes_state: bool = False
+
+
+def _state(run: Run) -> Memory:
+    """The state, and the batches that are prefetched beside it."""
+    state = abstract(run)
+    parameters = bytes_on_a_chip(state.params)
+    ahead = run.read_ahead * (run.way.longest if run.way.equal_steps else 1)
+    prefetched = ahead * bytes_on_a_chip(_given(run, None))
+    return Memory(parameters, bytes_on_a_chip(state) - parameters, 0, 0, 0, prefetched)
+
+
+def _held(
+    run: Run, name: str, lowered: jax.stages.Lowered, saved_workers: int | None, kept: int
+) -> _Held:
+    memory = _state(run)
+    state = memory.parameters + memory.states
+    if name == "create":
+        return _Held(dataclasses.replace(memory, resident=0), state, makes_state=True)
+    if name.startswith("resize"):
+        assert saved_workers is not None
+        saved = bytes_on_a_chip(resize.with_workers(run, saved_workers, padded=True))
+        return _Held(dataclasses.replace(memory, resident=saved), saved + state, name == "resize")
+    if name in ("evaluation", "evaluation: workers", "evaluation: BatchNorm"):
+        batch = lowered.args_info[0][-1]  # [W or 1, B, ...], at most B examples on a chip
+        rows = run.workers.num // run.workers.mesh.shape["worker"]
+        size = lambda x: min(x.shape[0], rows) * math.prod(x.shape[1:]) * x.dtype.itemsize
+        given = sum(map(size, jax.tree.leaves(batch)))
+        memory = dataclasses.replace(memory, batch=given, resident=memory.resident + kept)
+        return _Held(memory, memory.parameters + given)
+    if name == "evaluation: pool":
+        return _Held(dataclasses.replace(memory, resident=memory.resident + kept), 0)
+    return _Held(memory, memory.parameters if name in ("logging", "divergence check") else state)
 
 
 def _compiled(
     run: Run,
     name: str,
     steps: int,
-    program: Any,
-    arguments: Sequence[Any],
-    besides: Any,
-    at: int | None = None,
-    **options: Any,
+    lowered: jax.stages.Lowered,
+    held: _Held,
+    options: dict[str, Any],
 ) -> Program:
-    """Compiles a program of its arguments, of which some are `besides` the run's state."""
-    start = time.perf_counter()
-    with contextlib.nullcontext() if at is None else at_step(at):
-        traced = program.trace(*arguments)
-    on_gpus = run.workers.mesh.devices.flat[0].platform == "gpu"
-    compiled = traced.lower().compile(WITHOUT_TRIALS | options if on_gpus else options)
+    """Compiles a program; one that is too large for the compiler's chip has a `capacity`."""
+    start, memory = time.perf_counter(), held.memory
+    try:
+        compiled = lowered.compile(WITHOUT_TRIALS | options if _platform(run) == "gpu" else options)
+    except jax.errors.JaxRuntimeError as error:
+        if (refused := refusal(str(error))) is None:
+            error.add_note(f"while the program {name!r} was compiled")
+            raise
+        memory = dataclasses.replace(memory, temporaries=max(refused.needed - held.known, 0))
+        seconds = time.perf_counter() - start
+        return Program(name, steps, seconds, memory, 0, 0, 0, (), capacity=refused.capacity)
     seconds = time.perf_counter() - start
-    text, cost = compiled.as_text(), compiled.cost_analysis() or {}
-    memory = _memory(run, besides, compiled.memory_analysis())
-    mesh = run.workers.mesh
-    homes = [home(device) for device in mesh.devices.flat]
-    part = mesh.shape["worker"] / mesh.size
-    counted = float(cost.get("bytes accessed", memory.total + memory.temporaries))
+    text, cost = compiled.as_text() or "", compiled.cost_analysis() or {}
+    analysis: Any = compiled.memory_analysis()
+    counted = analysis.alias_size_in_bytes
+    if held.makes_state:
+        counted = memory.parameters + memory.states
+    memory = dataclasses.replace(
+        memory,
+        temporaries=analysis.temp_size_in_bytes + max(analysis.output_size_in_bytes - counted, 0),
+        code=analysis.generated_code_size_in_bytes,
+    )
+    homes = [home(device) for device in run.workers.mesh.devices.flat]
     return Program(
         name=name,
         steps=steps,
         seconds=seconds,
         memory=memory,
-        flops=part * flops(traced.jaxpr),
-        accessed=max(counted, part * product_bytes(traced.jaxpr)),
+        flops=float(cost.get("flops", 0)),
+        accessed=float(cost.get("bytes accessed", memory.total + memory.temporaries)),
         products=matrix_products(text),
         sendings=tuple(sendings(text, homes)),
         attention=attention.used(text),
     )
 
 
-def _memory(run: Run, besides: Any, analysis: Any) -> Memory:
-    state = abstract(run)
-    parameters = bytes_on_a_chip(state.params)
-    results = analysis.output_size_in_bytes - analysis.alias_size_in_bytes
-    return Memory(
-        parameters=parameters,
-        states=bytes_on_a_chip(state) - parameters,
-        batch=bytes_on_a_chip(besides),
-        temporaries=analysis.temp_size_in_bytes + max(results, 0),
-        code=analysis.generated_code_size_in_bytes,
-    )
+def _counted(run: Run, program: Program, jaxpr: Any) -> Program:
+    """The program with the operations of its jaxpr; the compiler counts a loop's body only once."""
+    part = run.workers.mesh.shape["worker"] / run.workers.mesh.size
+    accessed = max(program.accessed, part * product_bytes(jaxpr))
+    return dataclasses.replace(program, flops=part * flops(jaxpr), accessed=accessed)
+
+
+def _scoring(run: Run, evaluation: jax.stages.Lowered) -> Any:
+    """The jaxpr of what the workers that share a chip compute in the program "evaluation"."""
+    state, rows = abstract(run), run.workers.num // run.workers.mesh.shape["worker"]
+    examples, _ = evaluation.args_info[0][-1]
+    local = lambda x: jax.ShapeDtypeStruct((rows, *x.shape[1:]), x.dtype)
+    arguments = jax.tree.map(local, (state.params, state.model_state, examples))
+    return jax.make_jaxpr(jax.vmap(run.task.measure))(*arguments)
+
+
+def _platform(run: Run) -> str:
+    return run.workers.mesh.devices.flat[0].platform
 
 
 def bytes_on_a_chip(tree: Any) -> int:

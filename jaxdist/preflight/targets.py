@@ -12,6 +12,8 @@ import jax
 from jaxdist.names import install
 
 GIB = 2**30
+GPU_SHARE = 0.75
+"""The share of a GPU's memory that JAX preallocates, and by default may be limited to."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -19,7 +21,7 @@ class Chip:
     """What a chip has, as its maker says: peaks, which programs come near at best.
 
     Attributes:
-        memory: bytes.
+        memory: bytes that JAX can use.
         flops: floating-point operations a second of the matrix units, in bfloat16.
         bandwidth: bytes a second between the chip and its memory.
         inside: bytes a second that it sends to chips of its slice or host, over all its links.
@@ -38,14 +40,16 @@ class Chip:
 
 
 CHIPS = {
-    "v5e": Chip(16 * 10**9, 197e12, 819e9, 1600e9 / 8, 25e9 / 8),
-    "v5p": Chip(95 * GIB, 459e12, 2765e9, 4800e9 / 8, 50e9 / 8),
-    "v6e": Chip(32 * 10**9, 918e12, 1640e9, 3200e9 / 8, 100e9 / 8),
-    "h100": Chip(84_978_434_048, 989e12, 3350e9, 450e9, 400e9 / 8),
+    "v5e": Chip(16_909_334_528, 197e12, 819e9, 1600e9 / 8, 25e9 / 8),
+    "v5p": Chip(102_803_437_568, 459e12, 2765e9, 4800e9 / 8, 50e9 / 8),
+    "v6e": Chip(33_550_235_648, 918e12, 1640e9, 3200e9 / 8, 100e9 / 8),
+    "h100": Chip(int(GPU_SHARE * 84_978_434_048), 989e12, 3350e9, 450e9, 400e9 / 8),
 }
 """From the pages "TPU v5e", "TPU v5p" and "TPU v6e" of Google Cloud's documentation (the network of
 a pod over its chips) and from NVIDIA's data sheets of the H100 SXM and the DGX H100. The latencies
-are round numbers, not measured."""
+are round numbers, not measured. A TPU's memory is what libtpu 0.0.42.1 reports as its device's
+`device_memory_bytes_limit`: 15.75, 95.74 and 31.25 GiB. The GPU's share is from the page "GPU
+memory allocation" of JAX's documentation."""
 
 _TPU = re.compile(r"(?P<slice>(?:v5e|v6e):\d+x\d+|v5p:\d+x\d+x\d+)(?:\*(?P<slices>\d+))?")
 _GPU = re.compile(r"h100:(?P<hosts>\d+)x(?P<gpus>\d+)")
@@ -96,11 +100,11 @@ def target(name: str) -> Target:
             what to install.
 
     Example:
-        >>> target("v4:2x2x1")
-        Traceback (most recent call last):
-        ...
-        ValueError: on='v4:2x2x1': allowed are TPU slices such as 'v5e:4x4', 'v5p:4x4x4', 'v6e:8x8'
-        or 'v5e:16x16*2' for two of them, and hosts of GPUs such as 'h100:2x8'
+        With the extra `tpu` installed:
+
+        >>> machine = target("v5e:4x4")  # doctest: +SKIP
+        >>> len(machine.devices), round(machine.chip.memory / GIB, 2)  # doctest: +SKIP
+        (16, 15.75)
     """
     if match := _TPU.fullmatch(name):
         devices = _tpu(name, match["slice"], int(match["slices"] or 1))

@@ -1,5 +1,6 @@
 """The tables of `jaxdist preflight`."""
 
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -7,6 +8,22 @@ if TYPE_CHECKING:
     from jaxdist.preflight import Program, Report
 
 UNITS = ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""))
+_MEMORY = {
+    "parameters": "parameters",
+    "optimizer, rule, statistics": "states",
+    "batch": "batch",
+    "resident": "resident",
+    "temporaries": "temporaries",
+    "code": "code",
+}
+
+
+def progress(name: str, program: "Program | None") -> None:
+    """Writes a program's name to standard error before it is compiled, and its memory after."""
+    if program is None:
+        print(f"  {name} ...", end="", file=sys.stderr, flush=True)
+    else:
+        print(f" {_total(program)} ({program.seconds:.0f} s)", file=sys.stderr, flush=True)
 
 
 def show(name: str, report: "Report") -> None:
@@ -21,26 +38,55 @@ def show(name: str, report: "Report") -> None:
         f"workers{_split(report)}",
         highlight=False,
     )
-    table = Table("", *[program.name for program in report.programs])
-    for title, cells in _rows(report).items():
-        table.add_row(title, *cells)
-    console.print(table)
-    console.print(
-        f"A chip: {amount(chip.memory)}B, {amount(chip.flops)}FLOP/s, memory "
-        f"{amount(chip.bandwidth)}B/s, links {amount(chip.inside)}B/s inside and "
-        f"{amount(chip.between)}B/s between (--chip.flops and so on change what is assumed)\n"
-        f"A step on average: {time(report.step_seconds)} at best, of which "
-        f"{report.communication:.1%} is spent sending",
-        highlight=False,
-    )
-    if report.missing:
-        remedies = ", or ".join(report.remedies()) or "none that is near"
+    if report.timed:
+        table = Table("", *[program.name for program in report.programs])
+        for title, cells in _rows(report).items():
+            known = [
+                cell if program.capacity is None or title in _MEMORY else "?"
+                for cell, program in zip(cells, report.programs, strict=True)
+            ]
+            table.add_row(title, *known)
+        console.print(table)
+    if rest := report.others if report.timed else report.programs:
+        table = Table("program", "state", "batch", "resident", "temporaries", "total")
+        for program in rest:
+            of = program.memory
+            parts = of.parameters + of.states, of.batch, of.resident, of.temporaries
+            table.add_row(program.name, *[f"{amount(part)}B" for part in parts], _total(program))
+        console.print(table)
+    if report.timed:
         console.print(
-            f"[bold]Does not fit[/bold]: the {report.largest.name} needs "
-            f"{amount(report.largest.memory.total)}B, {amount(report.missing)}B more than a chip "
-            f"has. What would, about: {remedies}",
+            f"A chip: {amount(chip.memory)}B, {amount(chip.flops)}FLOP/s, memory "
+            f"{amount(chip.bandwidth)}B/s, links {amount(chip.inside)}B/s inside and "
+            f"{amount(chip.between)}B/s between (--chip.flops and so on change what is assumed)\n"
+            f"A step on average: {time(report.step_seconds)} at best, of which "
+            f"{report.communication:.1%} is spent sending",
             highlight=False,
         )
+    if target.devices[0].platform == "gpu":
+        console.print(
+            "JAX preallocates 75% of a GPU's memory, which is assumed as the limit. If you raise "
+            "XLA_PYTHON_CLIENT_MEM_FRACTION, give the new limit as --chip.memory.",
+            highlight=False,
+        )
+    console.print(verdict(report), highlight=False, markup=False)
+
+
+def verdict(report: "Report") -> str:
+    """Whether the run fits, by how much, and what to try if it does not."""
+    needs = f"the program {report.largest.name!r} needs {_total(report.largest)}"
+    if not report.missing:
+        return f"Fits: {needs} of a chip's {amount(report.capacity)}B, and no other needs more."
+    remedies = ", or ".join(report.remedies()) or "more chips with --mesh.fsdp, or a smaller model"
+    skipped = "" if report.timed else " The other programs were not compiled."
+    return (
+        f"Does not fit: {needs}, {amount(report.missing)}B more than a chip's "
+        f"{amount(report.capacity)}B.{skipped} Try {remedies}, and run preflight again."
+    )
+
+
+def _total(program: "Program") -> str:
+    return f"{'at least ' * (program.capacity is not None)}{amount(program.memory.total)}B"
 
 
 def show_all(found: Sequence[tuple[str, "Report"]]) -> None:
@@ -51,21 +97,19 @@ def show_all(found: Sequence[tuple[str, "Report"]]) -> None:
     titles = ("memory", "sync sends", "between", "sync", "step on average", "sending", "fits")
     table = Table("", "on", "workers", *titles)
     for name, report in found:
-        of = {program.name: program for program in report.programs}
-        sync = of.get("sync", of.get("local step"))
-        assert sync is not None
-        table.add_row(
-            name,
-            report.target.name,
-            str(report.workers),
-            f"{amount(report.largest.memory.total)}B",
-            f"{amount(_sent(sync, False) + _sent(sync, True))}B",
-            f"{amount(_sent(sync, True))}B",
-            time(report.estimates[sync.name].exposed),
-            time(report.step_seconds),
-            f"{report.communication:.1%}",
-            "no" if report.missing else "yes",
-        )
+        cells = ["?"] * 5
+        if report.timed:
+            of = {program.name: program for program in report.programs}
+            sync = of.get("sync") or of["local step"]
+            cells = [
+                f"{amount(_sent(sync, False) + _sent(sync, True))}B",
+                f"{amount(_sent(sync, True))}B",
+                time(report.estimates[sync.name].exposed),
+                time(report.step_seconds),
+                f"{report.communication:.1%}",
+            ]
+        head = name, report.target.name, str(report.workers), _total(report.largest)
+        table.add_row(*head, *cells, "no" if report.missing else "yes")
     Console(soft_wrap=True).print(table)
 
 
@@ -91,11 +135,7 @@ def _rows(report: "Report") -> dict[str, list[str]]:
     of = [estimates[program.name] for program in programs]
     return {
         "compiled in": [f"{program.seconds:.1f} s" for program in programs],
-        "parameters": memory("parameters"),
-        "optimizer, rule, statistics": memory("states"),
-        "batch": memory("batch"),
-        "temporaries": memory("temporaries"),
-        "code": memory("code"),
+        **{title: memory(field) for title, field in _MEMORY.items()},
         "of the chip's memory": [f"{p.memory.total / chip.memory:.1%}" for p in programs],
         "floating-point operations": [amount(p.flops) for p in programs],
         "of the peak, at most": [f"{e.share_of_peak:.1%}" for e in of],

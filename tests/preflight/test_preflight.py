@@ -37,6 +37,8 @@ def report():
 @pytest.mark.slow
 def test_every_program_is_there(report):
     assert [program.name for program in report.programs] == ["local step", "sync", "evaluation"]
+    others = {"evaluation: prepare", "evaluation: workers", "create", "logging", "digest"}
+    assert {program.name for program in report.others} == others | {"divergence check"}
     assert (report.workers, report.chips_per_worker) == (8, 1)
 
 
@@ -68,10 +70,21 @@ def test_memory_is_that_of_the_state(report):
         assert program.memory.total >= both + program.memory.batch + program.memory.temporaries
 
 
+def test_what_stays_beside_a_program_is_counted(report):
+    """Two prefetched batches of 8 images and labels; in an evaluation also mean and centre."""
+    of = {program.name: program.memory for program in (*report.programs, *report.others)}
+    prefetched, model = 2 * 8 * (64 + 4), of["sync"].parameters
+    prefetched *= 1 if tiny_run().probe_period is None else 2
+    assert of["sync"].resident == of["logging"].resident == prefetched
+    assert of["evaluation"].resident == of["evaluation: workers"].resident == prefetched + 2 * model
+    assert of["create"].resident == 0
+
+
 def test_operations_are_those_of_the_model(report):
     """64 x 16 and 16 x 10, forward, and back but for the images' gradient; the same in a sync."""
-    local, sync, _ = report.programs
+    local, sync, evaluation = report.programs
     assert local.flops == sync.flops == 2 * 8 * (2 * 64 * 16 + 3 * 16 * 10)
+    assert evaluation.flops == 2 * 7 * (64 * 16 + 16 * 10)  # 52 test examples on 8 workers
 
 
 @pytest.mark.slow
@@ -84,6 +97,7 @@ def test_a_worker_on_several_chips():
     assert found.programs[0].memory.parameters == of(run) < of(whole)
 
 
+@pytest.mark.slow
 def test_a_rule_that_sends_at_every_step_has_no_local_one():
     run = tiny_run(rule="average_gradients", hyper={})
     assert moments(run, traffic_of(run)) == {"sync": 0}
@@ -140,25 +154,64 @@ def test_the_clock_has_the_same_link(report):
 
 
 @pytest.mark.slow
-def test_what_does_not_fit_is_said_with_what_would():
+def test_what_does_not_fit_is_said_with_what_would(report):
     """A chip with 3 % too little: two microbatches or two chips a worker would do."""
-    run = dataclasses.replace(tiny_run(rule="local_sgd", hyper={"period": 4}))
-    whole = preflight(run, machine())
+    whole = dataclasses.replace(report, others=())
     assert whole.missing == 0
     assert whole.remedies() == []
     room = int(0.97 * whole.largest.memory.total)
-    small = preflight(run, machine(dataclasses.replace(CHIP, memory=room)))
+    small = dataclasses.replace(whole, target=machine(dataclasses.replace(CHIP, memory=room)))
     assert small.missing == whole.largest.memory.total - room
     assert "--mesh.fsdp 2 (and 4 workers)" in small.remedies()
     of_steps = dataclasses.replace(small, programs=small.programs[:2], batch_size=8)
     memory = of_steps.largest.memory
-    fixed = memory.parameters + memory.states + memory.code
+    fixed = memory.parameters + memory.states + memory.code + memory.resident
     chip = dataclasses.replace(CHIP, memory=fixed + (memory.temporaries + memory.batch) // 2 + 1)
     halved = dataclasses.replace(of_steps, target=machine(chip)).remedies()
     assert halved[:2] == ["--microbatches 2", "--batch_size 4"]
+    again = dataclasses.replace(of_steps, target=machine(chip), microbatches=2).remedies()
+    assert again[:2] == ["--microbatches 4", "--batch_size 4"]
     for remat, told in ((None, False), (True, False), (False, True)):
         flags = dataclasses.replace(of_steps, target=machine(chip), remat=remat).remedies()
         assert any("--model.remat" in flag for flag in flags) == told
+
+
+def test_a_program_around_the_step_can_be_what_does_not_fit(report):
+    revive = program(name="revive", steps=0, memory=Memory(10**9, 0, 0, 20 * 10**9, 0))
+    found = dataclasses.replace(report, others=(revive,))
+    assert found.missing == 21 * 10**9 - CHIP.memory
+    assert "'revive' needs 21 GB, 4.09 GB more" in preflight_tables.verdict(found)
+    assert found.remedies()[0] == "--revive_every 0"
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "the total memory required for HLO temporaries (40.00G) exceeds available HBM (15.75G).",
+        "Ran out of memory in memory space hbm. Used 40.00G of 15.75G hbm. Exceeded hbm capacity",
+        f"Allocation (size={40 * 2**30}) would exceed memory (size={63 * 2**28}) :: %s0",
+    ],
+)
+def test_a_refused_step_is_reported_without_estimates(here, error, monkeypatch, capsys):
+    """The wordings are libtpu's. A larger --chip.memory does not make the compiler accept it."""
+
+    def refuse(*_):
+        raise jax.errors.JaxRuntimeError(f"RESOURCE_EXHAUSTED: {error}")
+
+    monkeypatch.setattr(jax.stages.Lowered, "compile", refuse)
+    monkeypatch.setattr(command, "_build", lambda *_: tiny_run(hyper={"period": 4}))
+    with pytest.raises(SystemExit) as ended:
+        command.main(["--config", "digits", "--on", "v5e:2x4", "v5e:4x2", "--chip.memory", "1e12"])
+    out, err = capsys.readouterr()
+    found, _ = json.loads(out.splitlines()[-1])
+    assert ended.value.code == 4
+    assert "step ... at least 42.9 GB" in err
+    assert "Does not fit: the program 'step' needs at least 42.9 GB, 26 GB more" in out
+    assert (found["fits"], found["step_seconds"], list(found["programs"])) == (
+        False,
+        None,
+        ["step"],
+    )
 
 
 def test_it_is_json_and_tables(report, capsys):
@@ -166,7 +219,7 @@ def test_it_is_json_and_tables(report, capsys):
     preflight_tables.show("tiny, mgrawa", report)
     preflight_tables.show_all([("tiny, mgrawa", report)] * 2)
     said = capsys.readouterr().out
-    for words in ("local step", "1 all-reduce", "16 GB", "197 TFLOP/s", "tiny, mgrawa on eight"):
+    for words in ("local step", "1 all-reduce", "16.9 GB", "197 TFLOP/s", "tiny, mgrawa on eight"):
         assert words in said
 
 

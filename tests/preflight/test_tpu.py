@@ -5,6 +5,7 @@ first and says on its standard error that there are none; `.ci/run` installs it 
 of its own and runs these. The CUDA packages take 4 GB, and are left to who has them.
 """
 
+import dataclasses
 import importlib.util
 import json
 import os
@@ -13,6 +14,13 @@ import sys
 
 import pytest
 
+from jaxdist import cli
+from jaxdist.cli import preflight as command
+from jaxdist.config import Mesh, build
+from jaxdist.preflight import CHIPS, target
+from jaxdist.preflight.estimate import sent
+from jaxdist.preflight.programs import QUICK, step_programs
+from jaxdist.training.due import traffic_of
 from tests.processes import ROOT
 from tests.rules.families import FAMILIES
 
@@ -37,19 +45,26 @@ def found(*words):
     return json.loads(done.stdout.splitlines()[-1])
 
 
+def compiled(config, on, *names, options=QUICK, **changes):
+    """Only the named steps of a configuration, of those that it has: compiling is slow."""
+    devices, config = target(on).devices, dataclasses.replace(config, **changes)
+    run = build(dataclasses.replace(config, workers=len(devices) // config.mesh.devices), devices)
+    programs = step_programs(run, traffic_of(run), options)
+    return {name: make() for name, make in programs if name in names}
+
+
 @tpu
 @pytest.mark.slow
-def test_every_family_of_rules_on_a_slice():
+@pytest.mark.parametrize("rule", FAMILIES)
+def test_every_family_of_rules_on_a_slice(rule):
     """None sends at a local step; nothing goes between slices where there is one."""
-    small = "--model.widths", "16"  # fewer leaves to compile
-    reports = found("--config", "digits", "--rule", *FAMILIES, "--on", "v5e:2x4", *small)
-    assert len(reports) == len(FAMILIES)
-    for report in reports:
-        programs = report["programs"]
-        assert programs.get("local step", {"collectives": []})["collectives"] == []
-        assert programs["sync"]["sent_inside"] > 0
-        assert programs["sync"]["sent_between"] == 0
-        assert report["fits"]
+    config = cli.load("digits", ["model=mlp(widths=[16])"], rule)
+    programs = compiled(config, "v5e:2x4", "local step", "sync")
+    sync = programs.pop("sync")
+    assert not any(local.sendings for local in programs.values())
+    assert sent(sync.sendings, between=False) > 0
+    assert sent(sync.sendings, between=True) == 0
+    assert 0 < sync.memory.total < CHIPS["v5e"].memory
 
 
 @tpu
@@ -57,10 +72,13 @@ def test_every_family_of_rules_on_a_slice():
 def test_between_slices_goes_the_rule_s_own():
     """A worker's chips are of one slice: of the model each sends its part to the other slice."""
     (report,) = found(
-        *("--config", "digits", "--rule", "diloco", "--on", "v5e:2x2*2", "--mesh.fsdp", "2")
+        *("--config", "digits", "--rule", "diloco", "--on", "v5e:2x2*2", "--mesh.fsdp", "2"),
+        *("--model.widths", "16", "--revive_every", "10", "--quick"),
     )
     assert (report["workers"], report["chips_per_worker"]) == (4, 2)
     programs = report["programs"]
+    assert report["fits"]
+    assert {"create", "logging", "digest", "evaluation", "revive"} < programs.keys()
     assert programs["local step"]["sent_between"] == 0
     model = programs["local step"]["memory"]["parameters"]  # of a chip: half of it
     assert 0 < programs["sync"]["sent_between"] <= model + 4096  # and what tiles are padded with
@@ -71,13 +89,33 @@ def test_between_slices_goes_the_rule_s_own():
 @pytest.mark.parametrize("on", ["v5e:2x2", "v6e:2x2"])
 def test_all_later_steps_run_while_a_late_average_is_on_its_way(on):
     """A round launches it at the first of its steps, and uses it at the last."""
-    (report,) = found(
-        *("--config", "digits", "--rule", "lasgd", "--rule.period", "4", "--rule.delay", "3"),
-        *("--round_steps", "4", "--with", "model=mlp(widths=[256, 256])", "--on", on),
-    )
-    program = report["programs"]["round"]
-    meanwhile = {sent["products_meanwhile"] for sent in program["collectives"]}
-    assert meanwhile == {program["matrix_products"] * 3 // 4}
+    config = cli.load("digits", ["model=mlp(widths=[256, 256])"], "lasgd(period=4, delay=3)")
+    program = compiled(config, on, "round", options={}, round_steps=4)["round"]
+    assert {each.overlapped for each in program.sendings} == {program.products * 3 // 4}
+
+
+@tpu
+@pytest.mark.slow
+def test_a_step_that_the_compiler_refuses_does_not_fit(capsys):
+    """Each of the 32 sequences has 8192 x 8192 attention weights for each of 8 heads."""
+    words = "--config gpt2 --rule diloco --on v5e:2x2 --data.length 8192 --batch_size 32 --quick"
+    small = "--model.width 64 --model.depth 1 --model.heads 8 --data.path absent.txt"
+    with pytest.raises(SystemExit) as ended:
+        command.main([*words.split(), *small.split()])
+    *_, verdict, last = capsys.readouterr().out.splitlines()
+    (report,) = json.loads(last)
+    assert ended.value.code == 4
+    assert verdict.startswith("Does not fit: the program 'step' needs at least")
+    assert report["missing_bytes"] >= 32 * 8 * 8192**2 * 2 - 16 * 2**30
+    assert report["remedies"][0].startswith("--microbatches")
+
+
+@tpu
+@pytest.mark.parametrize("on", ["v5e:2x2", "v5p:2x2x1", "v6e:2x2"])
+def test_a_chip_has_the_memory_that_its_compiler_allows(on):
+    machine = target(on)
+    assert len(machine.devices) == 4
+    assert machine.chip.memory == machine.devices[0].device_memory_bytes_limit
 
 
 @cuda
@@ -94,17 +132,13 @@ def test_on_gpus_all_later_steps_of_a_round_run_meanwhile(rule):
 
 
 @tpu
-def test_a_shape_that_is_not_made_is_refused():
-    done = subprocess.run(
-        [sys.executable, "-m", "experiments.preflight", "--config", "digits", "--on", "v5e:3x3"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 2
-    assert "on='v5e:3x3': allowed are TPU slices" in done.stderr
-    assert "the compiler refused it" in done.stderr
+def test_a_shape_that_is_not_made_is_refused(capsys):
+    with pytest.raises(SystemExit) as ended:
+        command.main(["--config", "digits", "--on", "v5e:3x3"])
+    said = capsys.readouterr().err
+    assert ended.value.code == 2
+    assert "on='v5e:3x3': allowed are TPU slices" in said
+    assert "the compiler refused it" in said
 
 
 @cuda
@@ -123,15 +157,13 @@ def test_hosts_of_gpus():
 @pytest.mark.slow
 def test_a_scanned_transformer_over_several_chips():
     """A worker's parameters travel inside it, and nothing between workers."""
-    (report,) = found(
-        *("--config", "gpt2", "--rule", "diloco", "--on", "v5e:2x2", "--mesh.fsdp", "2"),
-        *("--model.width", "128", "--model.depth", "3", "--model.heads", "1"),
-        *("--data.length", "128", "--batch_size", "2"),
-    )
-    local = report["programs"]["local step"]
-    assert local["attention"] == "XLA"
-    assert local["sent_inside"] > 0
-    assert local["sent_between"] == 0
+    model = "model=transformer(width=128, depth=3, heads=1, scan=True, remat=True)"
+    config = cli.load("gpt2", [model, "data=text(length=128)"], "diloco")
+    changes = {"mesh": Mesh(fsdp=2), "batch_size": 2}
+    local = compiled(config, "v5e:2x2", "local step", **changes)["local step"]
+    assert local.attention == "XLA"
+    assert sent(local.sendings, between=False) > 0
+    assert sent(local.sendings, between=True) == 0
 
 
 @cuda
