@@ -3,6 +3,7 @@
 The data set is written in the array_record format, which training reads without TensorFlow.
 """
 
+import importlib.util
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -43,6 +44,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         dest="imports",
         nargs="+",
         action="extend",
+        type=cli.path,
         default=[],
         metavar="FILE",
         help="run Python files that define your own data set builders",
@@ -50,7 +52,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     add("--traceback", action="store_true", help="show the full traceback of an error")
     given = parser.parse_args(sys.argv[1:] if argv is None else argv)
     with cli.clean_errors(given.traceback):
-        cli.run_imports(given.imports)
+        for file in given.imports:
+            _import(file)
         print(prepare(given.name, given.data_dir, given.manual_dir))
 
 
@@ -86,6 +89,19 @@ def prepare(name: str, data_dir: str | Path | None = None, manual_dir: Path | No
             storage.write(folder / file, (built / file).read_bytes())
     sizes = ", ".join(f"{split} {of.num_examples:,}" for split, of in builder.info.splits.items())
     return f"prepared {name} in {folder} (examples: {sizes})"
+
+
+def _import(file: Path) -> None:
+    """Imports a file under its own name, by which tensorflow-datasets finds a builder's code."""
+    spec = importlib.util.spec_from_file_location(file.stem, file.absolute())
+    if not file.is_file() or spec is None or spec.loader is None:
+        raise ValueError(f"--import {file}: expected an existing .py file")
+    if file.stem in sys.modules or file.stem in sys.stdlib_module_names or "." in file.stem:
+        raise ValueError(
+            f"--import {file}: {file.stem!r} is unavailable as a module name; rename it"
+        )
+    sys.modules[file.stem] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(sys.modules[file.stem])
 
 
 def _check_format(builder: Any) -> None:

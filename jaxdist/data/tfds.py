@@ -6,6 +6,7 @@ A data set is prepared once, in the array_record format, by `jaxdist prepare NAM
 import dataclasses
 import difflib
 import functools
+import logging
 import os
 import shlex
 from pathlib import Path
@@ -187,6 +188,7 @@ def find_builder(name: str, local: str | Path | None, shown: str | None) -> Any:
     """
     import tensorflow_datasets  # takes half a second to import
 
+    logging.getLogger("absl").addFilter(_is_informative)
     try:
         parsed, _ = tensorflow_datasets.core.naming.parse_builder_name_kwargs(name)
         if parsed.namespace:
@@ -203,6 +205,11 @@ def find_builder(name: str, local: str | Path | None, shown: str | None) -> Any:
         ) from error
 
 
+def _is_informative(record: logging.LogRecord) -> bool:
+    """False for the warning about a damaged folder that every unprepared data set causes."""
+    return not str(record.msg).startswith("Variant folder")
+
+
 def _builder(name: str, data_dir: str | None) -> Any:
     """The builder of a set that is prepared."""
     root = data_root(data_dir)
@@ -212,6 +219,8 @@ def _builder(name: str, data_dir: str | None) -> Any:
         if builder.info.splits:
             return builder
     how = _how_to_prepare(name, data_dir)
+    if storage.is_remote(root):
+        how = f"check that the bucket exists, and {how}"
     raise ValueError(f"name={name!r} is not prepared in data_dir={str(root)!r}; {how}")
 
 

@@ -117,3 +117,11 @@ def test_a_wrong_name_or_a_missing_manual_download_is_one_line(prepare):
     status, said = prepare(manual="gone")
     assert status == 2
     assert "Fetch values.txt." in said
+
+
+def test_a_builder_in_a_file_of_the_user(prepare, tmp_path):
+    file = tmp_path / "own_builder.py"
+    assert "expected an existing .py file" in prepare("--import", file)[1]
+    file.write_text(f"import {__name__} as tests\nclass JaxdistOwn(tests.JaxdistManual): pass")
+    assert prepare("--import", file, name="jaxdist_own")[1].endswith("train 3, test 1)")
+    assert "rename it" in prepare("--import", file.rename(tmp_path / "json.py"))[1]
