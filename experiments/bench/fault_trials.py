@@ -211,8 +211,8 @@ def logged(workdir: Path) -> int:
 
 
 def complete(workdir: Path) -> int:
-    """The step of the last checkpoint that has its name, 0 without any."""
-    return max((int(p.name) for p in _checkpoints(workdir) if p.name.isdigit()), default=0)
+    """The step of the last complete checkpoint, 0 without any."""
+    return max((int(p.name) for p in _checkpoints(workdir) if _committed(p)), default=0)
 
 
 def finished(workdir: Path) -> bool:
@@ -227,7 +227,11 @@ def size(path: Path) -> int:
 
 def saving(workdir: Path) -> bool:
     """Whether a checkpoint is being written."""
-    return any(not p.name.isdigit() for p in _checkpoints(workdir))
+    return any(not _committed(p) for p in _checkpoints(workdir))
+
+
+def _committed(checkpoint: Path) -> bool:
+    return checkpoint.name.isdigit() and (checkpoint / "commit_success.txt").exists()
 
 
 def _checkpoints(workdir: Path) -> list[Path]:

@@ -13,6 +13,7 @@ import pytest
 from experiments.bench import fault_trials
 from experiments.bench.fault_cases import CASES, Trial
 from experiments.bench.faults import row
+from jaxdist.training.checkpoint import COMMITTED
 
 SECONDS = 600
 
@@ -51,8 +52,10 @@ def test_a_case_is_a_line_of_the_table():
 def test_what_is_told_and_complete_of_a_run(tmp_path):
     assert (fault_trials.logged(tmp_path), fault_trials.complete(tmp_path)) == (0, 0)
     (tmp_path / "metrics.jsonl").write_text('{"step": 10}\n{"step": 20}\n{"step": 3')
-    for name in ("5", "20", "40.orbax-checkpoint-tmp"):
+    for name in ("5", "20", "40"):
         (tmp_path / "checkpoints" / name).mkdir(parents=True)
+    for name in ("5", "20"):
+        (tmp_path / "checkpoints" / name / COMMITTED).touch()
     assert (fault_trials.logged(tmp_path), fault_trials.complete(tmp_path)) == (20, 20)
     assert fault_trials.saving(tmp_path)
     assert not fault_trials.finished(tmp_path)

@@ -9,7 +9,7 @@ import pytest
 
 from jaxdist.federated.store import Store, index
 from jaxdist.training import train
-from jaxdist.training.checkpoint import Checkpoints
+from jaxdist.training.checkpoint import COMMITTED, Checkpoints
 from tests.federated.problems import federated_run, models
 from tests.federated.test_rounds import lines
 from tests.processes import kill_when_stuck
@@ -88,7 +88,7 @@ train(stored_run(folder), folder / "run", progress=False)
 
 def test_what_was_written_after_the_checkpoint_is_not_there(whole, tmp_path):
     """SIGKILL in round 5, the checkpoint of round 3 is the last: bitwise as without."""
-    kill_when_stuck(CHILD, tmp_path / "run" / "checkpoints" / "3", tmp_path)
+    kill_when_stuck(CHILD, tmp_path / "run" / "checkpoints" / "3" / COMMITTED, tmp_path)
     train(stored_run(tmp_path), tmp_path / "run", progress=False)
     (rows, state), (want, other) = kept(tmp_path), kept(whole)
     jax.tree.map(np.testing.assert_array_equal, rows, want)

@@ -17,11 +17,13 @@ from jaxdist import rules
 from jaxdist.config.optimizers import by_step
 from jaxdist.training import train
 from jaxdist.training.advance import make_advance
+from jaxdist.training.checkpoint import COMMITTED
 from jaxdist.training.due import traffic_of
 from jaxdist.training.feed import Feed
 from jaxdist.training.state import create
 from jaxdist.training.ways import Asynchronous
 from tests.oracles import counted as counted_oracles
+from tests.pairwise import only
 from tests.processes import run_processes, started
 from tests.rules.test_rules import flat, problem
 from tests.training.test_resume import equal, told
@@ -171,8 +173,13 @@ CENTER = {
 }
 
 
+# The other rules ask nothing more of a run than these do, and meet their oracles above.
+DISTINCT = ("local_sgd, every other round", "eamsgd", "lsgd", "lsgd, with its first losses")
+DISTINCT += ("decoupled", "cocod", "mgrawa, random_k")
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CENTER)
+@pytest.mark.parametrize("name", only(CENTER, *DISTINCT))
 def test_equal_grants_are_the_ordinary_run(name):
     rule, hyper = name.split(",")[0], CENTER[name]
     trigger = hyper.get("local_period", min(hyper["period"], 4))
@@ -416,7 +423,7 @@ def test_two_processes_of_unequal_speed_that_are_killed_go_on(tmp_path):
     """SIGKILL to both after the second checkpoint; the same command again takes them to the end."""
     deadline = time.monotonic() + 60
     with started(2, CHILD, tmp_path, -1, 100):
-        while not (tmp_path / "checkpoints" / f"{2 * SAVED * TRIGGER}").exists():
+        while not (tmp_path / "checkpoints" / f"{2 * SAVED * TRIGGER}" / COMMITTED).exists():
             assert time.monotonic() < deadline
             time.sleep(0.02)
     assert not (tmp_path / "summary.json").exists()

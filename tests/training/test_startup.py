@@ -15,6 +15,7 @@ from jax._src import monitoring
 from jaxdist import Workers
 from jaxdist.training import train
 from jaxdist.training.advance import make_advance
+from jaxdist.training.checkpoint import COMMITTED
 from jaxdist.training.due import traffic_of
 from jaxdist.training.feed import Feed, Progress
 from jaxdist.training.profile import Profile
@@ -118,6 +119,7 @@ def test_line_where_devices_tell_their_peak(monkeypatch):
 def test_nothing_stays_of_a_start_that_fails(tmp_path):
     before = monitoring.get_event_duration_listeners()
     (tmp_path / "checkpoints" / "1").mkdir(parents=True)
+    (tmp_path / "checkpoints" / "1" / COMMITTED).touch()
     with pytest.raises(ValueError, match="cannot be restored"):
         train(tiny_run(steps=2), tmp_path, progress=False)
     assert monitoring.get_event_duration_listeners() == before
