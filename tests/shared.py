@@ -15,20 +15,24 @@ from jaxdist.data import ArraySource, Dataset
 from jaxdist.training import advance, log, loop
 from jaxdist.training.run import Run
 
+OF_EVALUATIONS = ("eval_models", "eval_examples", "validation")
 NOT_IN_STEPS = (
     *("seed", "steps", "eval_every", "log_every", "checkpoint_every", "revive_every"),
     *("dataset", "shards", "way", "rule", "until", "start", "virtual_seconds", "batch_norm"),
     *("read_ahead", "read_processes", "tensorboard", "wandb", "elastic", "description"),
     *("resumed", "checkpoint_seconds", "schedule", "unwrapped"),
+    *OF_EVALUATIONS,
 )
 """What no step looks at. Fields that are not here, as those to come, are parts of a program."""
-NOT_IN_EVALUATIONS = tuple({*NOT_IN_STEPS} - {"seed", "dataset", "shards", "batch_norm"})
+NOT_IN_EVALUATIONS = tuple(
+    {*NOT_IN_STEPS} - {"seed", "dataset", "shards", "batch_norm", *OF_EVALUATIONS}
+)
 NOT_IN_TRAFFIC = tuple({*NOT_IN_STEPS} - {"way"})
 NOT_IN_BEGINNINGS = tuple({*NOT_IN_STEPS} - {"seed", "way", "start"})
 NOT_IN_PARTS = (
     *("seed", "shards", "epochs", "eval_every", "log_every", "checkpoint_every", "revive_every"),
     *("until", "read_ahead", "read_processes", "batch_norm", "tensorboard", "wandb"),
-    "checkpoint_seconds",
+    *("checkpoint_seconds", *OF_EVALUATIONS),
 )
 """What of a configuration its task and transformation do not know, but for numbers of the run."""
 
