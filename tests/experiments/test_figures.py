@@ -9,12 +9,13 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from PIL import Image
 
-from jaxdist import pictures
+from jaxdist import files, pictures
 from jaxdist.cli import report
 from jaxdist.reporting import comparison, panels, seeds
 from jaxdist.tasks import ACCURACY
 from jaxdist.training import plots
 from tests.experiments.test_report import lines_of, make
+from tests.pairwise import each_once
 
 
 @pytest.fixture
@@ -52,9 +53,10 @@ def test_figures_have_the_width_of_a_column_or_a_page(sweep, width, capsys):
             assert image.width == round(pictures.WIDTHS[width] * pictures.DPI) <= 1400
         assert (folder / f"{name}.pdf").read_bytes().startswith(b"%PDF")
     assert capsys.readouterr().out.count(".png\n") == len(names)
-    before = {path.name: path.read_bytes() for path in folder.glob("*.pdf")}
-    figures(sweep, "--width", width)
-    assert {path.name: path.read_bytes() for path in folder.glob("*.pdf")} == before
+    if width == "column":  # drawing again gives the same bytes
+        before = {path.name: path.read_bytes() for path in folder.glob("*.pdf")}
+        figures(sweep, "--width", width)
+        assert {path.name: path.read_bytes() for path in folder.glob("*.pdf")} == before
 
 
 def drawn(monkeypatch):
@@ -152,8 +154,7 @@ def test_runs_of_a_grid_have_an_equals_sign_in_their_names():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("width", pictures.WIDTHS.values())
-@pytest.mark.parametrize("num", [1, 12, 30])
+@pytest.mark.parametrize(("width", "num"), each_once(pictures.WIDTHS.values(), [1, 12, 30]))
 def test_a_legend_of_many_runs_covers_no_curve(sweep, monkeypatch, width, num):
     found = drawn(monkeypatch)
     labels = [f"one_of_the_longer_names_of_configurations_{i}" for i in range(num)]
@@ -186,7 +187,13 @@ def test_what_an_axis_cannot_show_is_shown_otherwise():
 
 def run_of(tmp_path, monkeypatch, lines):
     """The plots of a run, as figures."""
-    found = drawn(monkeypatch)
+    found, write = {}, files.write_figure
+
+    def keep(path, figure):
+        found[path.stem] = figure
+        write(path, figure)
+
+    monkeypatch.setattr(files, "write_figure", keep)
     file = tmp_path / "metrics.jsonl"
     file.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
     plots.draw(file, tmp_path / "plots")

@@ -13,6 +13,7 @@ from jaxdist.cli import arguments
 from jaxdist.data import TreeSource
 from tests.data.photos import write_photos
 from tests.experiments.test_train import fails
+from tests.pairwise import FULL
 
 OWN_DATA = {
     "clips": "drawn",
@@ -56,15 +57,18 @@ def test_a_study_can_be_tried_and_does_nothing_twice(study, row, tmp_path, capsy
     run = importlib.import_module(f"experiments.studies.{study}.run")
     if name := OWN_DATA.get(study):
         monkeypatch.setattr(run, name, fewer(getattr(run, name)))
+    if row == "maps of one":  # each number of true masks is one more training to compile
+        monkeypatch.setattr(run, "FEW", run.FEW[:1])
     words = ["--workdir", str(tmp_path), "--seeds", "0", "--smoke", "--rows", row]
     run.main(words)
     found = json.loads((tmp_path / f"{study}.json").read_text())
     assert [*found] == [row]
     assert (tmp_path / f"{study}.png").exists()
-    _, table = capsys.readouterr().out.split("\n\n", 1)
-    monkeypatch.setattr(run, "measure", None)
-    run.main(words)
-    assert capsys.readouterr().out == f"\n{table}"
+    if study == "covariance" or FULL:  # all studies resume through `fitting.main`
+        _, table = capsys.readouterr().out.split("\n\n", 1)
+        monkeypatch.setattr(run, "measure", None)
+        run.main(words)
+        assert capsys.readouterr().out == f"\n{table}"
 
 
 def test_the_table():

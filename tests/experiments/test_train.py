@@ -21,6 +21,7 @@ from jaxdist.tasks import ACCURACY
 from jaxdist.training import loop, state
 from jaxdist.training.step import make_step
 from tests.models.shallow import shallow
+from tests.pairwise import FULL, only
 from tests.rules.families import FAMILIES
 
 NAMES = list(recipes.available())
@@ -51,6 +52,9 @@ def stand_in(config: Config) -> Config:
         return dataclasses.replace(
             config, data=component("data", "digits", **IMAGES[config.data.name])
         )
+    if config.data.factory == "tokens":
+        text = component("data", "text", length=config.data.length, stride=128)
+        return dataclasses.replace(config, data=text)
     if config.data.factory == "idx":
         few = {"data": component("data", "digits", size=28)}
         if config.partition.options().get("minimum"):  # too few for so many clients
@@ -63,6 +67,7 @@ def stand_in(config: Config) -> Config:
 def built():
     """`build`, in which each data set is made once, and each model, whose `init` is traced once."""
 
+    @functools.cache
     def once(make):
         @functools.cache
         def made(*args, **options):
@@ -71,16 +76,14 @@ def built():
 
         return staticmethod(made)
 
-    seen = set()
-    with pytest.MonkeyPatch.context() as patch:
-        shallow(patch)
-
-        def build_it(config):
-            for kind in {type(config.data), type(config.model)} - seen:
+    def build_it(config):
+        with pytest.MonkeyPatch.context() as patch:  # other tests need the registered factories
+            for kind in (type(config.data), type(config.model)):
                 patch.setattr(kind, "make", once(kind.make))
-                seen.add(kind)
             return build(config)
 
+    with pytest.MonkeyPatch.context() as patch:
+        shallow(patch)
         yield build_it
 
 
@@ -122,10 +125,16 @@ def test_the_configurations_of_a_data_set():
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("name", DATA)
 def test_any_rule_goes_with_any_data_set(built, name, rule):
-    """Its options fit the workers, and its state the model."""
+    """Its options fit the workers, and its state the model.
+
+    A state is traced for every rule on digits and on a transformer, and for the rules that divide
+    a model into layers or fragments on every model.
+    """
     config = recipes.load(name, rule)
     assert config.rule.factory == rule
-    state.abstract(built(stand_in(config)))
+    run = built(stand_in(config))
+    if FULL or name in ("digits", "gpt2") or rule in ("lgrawa", "streaming_diloco"):
+        state.abstract(run)
 
 
 def test_what_is_written_behind_a_rule_goes_before_its_values_for_the_data():
@@ -164,10 +173,32 @@ def traced(run):
     return before
 
 
+def choices(plain, path=""):
+    """What a plain configuration chooses, by path: all its values but the numbers."""
+    if isinstance(plain, dict):
+        path += plain.get("factory", "")
+        return {path}.union(*(choices(value, f"{path}/{key}/") for key, value in plain.items()))
+    return {f"{path}{plain}"} if isinstance(plain, str | bool) else set()
+
+
+def with_new_choices():
+    """The recipes that choose a factory or an option that no earlier one does."""
+    seen = set()
+    for name in NAMES:
+        if new := choices(stand_in(recipes.load(name)).plain()) - seen:
+            seen |= new
+            yield name
+
+
+TRACED = only(NAMES, *with_new_choices())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_config_builds_and_its_step_traces(built, name):
-    traced(built(stand_in(recipes.load(name))))
+    """Recipes that only recombine the parts of others are built, and their state is traced."""
+    run = built(stand_in(recipes.load(name)))
+    (traced if name in TRACED else state.abstract)(run)
 
 
 def test_data_sets_say_how_shards_are_skewed():
@@ -200,8 +231,18 @@ def test_al_dsgd_graphs_of_the_configs_are_connected(name, rule):
     assert len(graphs) == (2 if "topologies" in options else 1)
 
 
+# A rule before the optimizer, and rules with weights, a leader, a centre, a delay and a graph.
+TRAINED = only(RULES, "average_gradients", "mgrawa", "lsgd", "diloco", "lasgd", "dpsgd")
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", FAMILIES)
+@pytest.mark.parametrize("rule", [rule for rule in FAMILIES if rule not in TRAINED or FULL])
+def test_the_step_of_digits_traces_with(built, rule):
+    traced(built(recipes.load("digits", rule, model={"widths": (16,)})))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", TRAINED)
 def test_digits_train_with(rule, tmp_path, capsys, request):
     drawn = rule == "mgrawa"
     if drawn:
@@ -494,6 +535,7 @@ def test_schedules_rise_to_the_learning_rate_and_end_below_it(name):
 @pytest.mark.slow
 def test_sweep_compares_and_resumes(tmp_path, capsys):
     words = "--configs digits --rule local_sgd mgrawa --seeds 0 1 --steps 4 --eval_every 2"
+    words += " --model.widths 16"
     argv = [*words.split(), "--rule.period", "2", "--workdir", str(tmp_path), "--no-progress"]
     sweep.main(argv)
     found = json.loads((tmp_path / "comparison.json").read_text())
@@ -546,7 +588,7 @@ def test_a_run_that_diverged_can_be_reported_and_compared(tmp_path, capsys):
 def test_table_has_the_columns_that_some_run_has():
     one = {"mean": 0.5, "std": 0.1, "values": [0.4, 0.6]}
     measures = dict.fromkeys(comparison.measures(ACCURACY), one) | {"seeds": [0, 1]}
-    some = ("center_accuracy", "virtual_seconds")
+    some = ("validation_accuracy", "center_accuracy", "virtual_seconds")
     without = {name: of for name, of in measures.items() if name not in some}
     first, *_ = comparison.table({"a": without}).splitlines()
     assert first == (
@@ -556,7 +598,7 @@ def test_table_has_the_columns_that_some_run_has():
     first, _, *rows = comparison.table({"a": without, "b": measures}).splitlines()[:4]
     assert "| worst worker | at the centre | consensus distance before a sync |" in first
     assert "| training seconds | virtual seconds |" in first
-    assert [row.split(" | ")[4] for row in rows] == ["", "50 +- 14%"]
+    assert [row.split(" | ")[5] for row in rows] == ["", "50 +- 14%"]
 
 
 @pytest.mark.slow

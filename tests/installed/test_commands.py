@@ -60,6 +60,7 @@ def test_train_resume_report_and_export(installed, tmp_path):
 
 def test_a_sweep_in_two_processes(installed, tmp_path):
     sweep = "jaxdist sweep --configs digits --rule local_sgd mgrawa --workers 2 --steps 16"
+    sweep += " --model.widths 16"  # fewer leaves to compile
     installed.run("jaxdist", *f"launch --processes 2 -- {sweep} --workdir s".split(), cwd=tmp_path)
     for rule in ("local_sgd", "mgrawa"):
         folder = tmp_path / f"s/digits,rule={rule}/seed_0"
