@@ -15,6 +15,7 @@ from jax.sharding import AxisType, PartitionSpec
 
 from jaxdist.models import MODELS, Model, functional, layers, reestimate
 from jaxdist.models.transformer import rotate
+from tests.models.shallow import shallow
 
 P = PartitionSpec
 KEY = jax.random.key(0)
@@ -167,7 +168,8 @@ def test_every_model_has_a_case():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_shapes_and_trees(name):
+def test_shapes_and_trees(name, monkeypatch):
+    shallow(monkeypatch)  # the counts of parameters above are of the full depths
     shape, classes = CASES[name], 10
     model = MODELS[name](shape, classes)
     params, state = abstract(model)
@@ -218,8 +220,8 @@ def test_every_parameter_gets_a_gradient(name):
         ).mean()
 
     for path, grad in jax.tree.leaves_with_path(jax.jit(jax.grad(loss))(params)):
-        assert jnp.isfinite(grad).all(), path
-        assert jnp.any(grad != 0), path
+        assert np.isfinite(np.asarray(grad)).all(), path
+        assert np.asarray(grad).any(), path
 
 
 @pytest.mark.slow
@@ -412,9 +414,10 @@ def test_tied_head_is_the_embedding():
     model = MODELS["transformer"]((4,), 9, width=8, depth=1, heads=2)
     params, state = model.init(KEY)
     x = jnp.array([[0, 1, 2, 3]])
-    y, _ = model.apply(params, state, x, False)
+    apply = jax.jit(model.apply, static_argnums=3)
+    y, _ = apply(params, state, x, False)
     params["embed"]["embedding"] = params["embed"]["embedding"].at[8].set(0.0)  # not an input
-    z, _ = model.apply(params, state, x, False)
+    z, _ = apply(params, state, x, False)
     np.testing.assert_array_equal(z[..., 8], 0.0)
     np.testing.assert_array_equal(y[..., :8], z[..., :8])
 
@@ -438,6 +441,7 @@ def workers_of(kind, num=4):
         model = MODELS["transformer"]((6,), 11, **options)
         x = np.argsort(normal(1, num, 8, 6), axis=-1)
     params, state = jax.jit(jax.vmap(model.init))(jax.random.split(KEY, num))
+    params, state = jax.device_get((params, state))  # NumPy slices them without compiling
     return model, (params, state, x, jax.random.split(jax.random.key(2), num))
 
 

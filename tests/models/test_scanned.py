@@ -46,7 +46,7 @@ def close(got, want, rtol, atol):
 
 @pytest.mark.slow
 def test_scan_and_remat_change_nothing():
-    rotary = {"positions": "rotary"}
+    rotary = {"positions": "rotary", "depth": 2}
     params, _ = transformer(**rotary).init(KEY)
     plain = value_and_grad(transformer(**rotary), params)
     for options in ({"scan": True}, {"scan": True, "remat": True}):
@@ -56,8 +56,9 @@ def test_scan_and_remat_change_nothing():
 
 @pytest.mark.slow
 def test_remat_keeps_dropout_and_computes_it_anew():
-    params, _ = transformer(dropout=0.5).init(KEY)
-    plain, anew = (value_and_grad(transformer(dropout=0.5, remat=r), params) for r in (False, True))
+    models = [transformer(depth=2, dropout=0.5, remat=remat) for remat in (False, True)]
+    params, _ = models[0].init(KEY)
+    plain, anew = (value_and_grad(model, params) for model in models)
     close(anew, plain, 1e-5, 1e-7)
 
 
@@ -165,7 +166,7 @@ class Normed(nnx.Module):
 @pytest.mark.parametrize("name", ["scanned", "untied", "cnn", "normed"])
 def test_bf16_computes_the_same_to_its_rounding(name):
     """Outputs within 4 roundings (2^-9 each) of the largest, gradients within 16 of the longest."""
-    options = {"scanned": {"scan": True}, "untied": {"tied": False}}.get(name, {})
+    options = {"scanned": {"scan": True}, "untied": {"tied": False, "depth": 1}}.get(name, {})
     if name in ("cnn", "normed"):
         cnn = lambda: MODELS["cnn"]((8, 8, 1), 10, features=(4, 4), hidden=16)
         model = cnn() if name == "cnn" else functional(Normed)
@@ -180,7 +181,7 @@ def test_bf16_computes_the_same_to_its_rounding(name):
             y, new = model.apply(params, state, x, True)
             return (y**2).mean(), (y, new)
 
-        return jax.jit(jax.grad(of, has_aux=True))(params)
+        return jax.device_get(jax.jit(jax.grad(of, has_aux=True))(params))
 
     (grad, (y, new)), (grad_half, (y_half, new_half)) = loss(model), loss(half)
     unit = 2.0**-9

@@ -5,6 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 from jax.flatten_util import ravel_pytree
+from jax.scipy.fft import dct
 
 from jaxdist import sharpness
 from jaxdist.sharpness import Problem
@@ -50,9 +51,9 @@ def network():
     problem = Problem(predict)
     flat, restore = ravel_pytree(params)
     flat_x, flat_y = x.reshape(12, 3), y.reshape(12)
-    hessian = jax.hessian(lambda flat: problem(restore(flat), (flat_x, flat_y)))(flat)
+    hessian = jax.jit(jax.hessian(lambda flat: problem(restore(flat), (flat_x, flat_y))))(flat)
     logits = lambda flat: predict(restore(flat), flat_x)
-    jacobian = np.asarray(jax.jacobian(logits)(flat), np.float64)  # [12, 3, d]
+    jacobian = np.asarray(jax.jit(jax.jacobian(logits))(flat), np.float64)  # [12, 3, d]
     p = np.asarray(jax.nn.softmax(logits(flat)), np.float64)
     inner = p[:, :, None] * np.eye(3) - p[:, :, None] * p[:, None, :]
     ggn = np.einsum("nki,nkl,nlj->ij", jacobian, inner, jacobian) / 12
@@ -116,13 +117,16 @@ def test_effective_dimension_on_the_spectrum_on_which_ritz_values_without_weight
     rng = np.random.default_rng(0)
     bulk = np.abs(rng.normal(size=1990)) * 0.01
     eigenvalues = np.concatenate([np.geomspace(1, 50, 10), bulk])
-    matrix = rotated(eigenvalues)
     f = lambda values: values / (values + 1)
     truth = f(eigenvalues).sum()
     assert truth == pytest.approx(23.9, abs=0.1)
     assert eigenvalues.sum() == pytest.approx(155.9, abs=0.3)
 
-    params, at = jnp.zeros(2000), {"key": KEY, "data": data_of(matrix)}
+    def quadratic(params, spectrum):
+        """Its eigenvectors are the cosine basis, so a product needs no dense matrix."""
+        return 0.5 * (spectrum[0] * jnp.square(dct(params, norm="ortho"))).sum()
+
+    params, at = jnp.zeros(2000), {"key": KEY, "data": data_of(eigenvalues)}
     found = sharpness.effective_dimension(quadratic, params, **at)
     assert covers(found, truth)
     assert float(found.error) < 1
@@ -137,23 +141,23 @@ def test_effective_dimension_on_the_spectrum_on_which_ritz_values_without_weight
     top = sharpness.largest_eigenvalue(quadratic, params, **at)
     np.testing.assert_allclose(top.value, 50, rtol=1e-5)
 
-    ritz = np.linalg.eigvalsh(lanczos(matrix, rng.normal(size=2000), 100))
+    ritz = np.linalg.eigvalsh(lanczos(eigenvalues, rng.normal(size=2000), 100))
     assert f(ritz).sum() == pytest.approx(9.5, abs=0.3)  # the released estimators
     assert ritz.sum() == pytest.approx(141.4, abs=1)
 
 
-def lanczos(matrix, start, num):
-    """The tridiagonal matrix of `num` Lanczos steps in float64, fully reorthogonalised."""
+def lanczos(diagonal, start, num):
+    """The tridiagonal matrix of `num` Lanczos steps on a diagonal one, fully reorthogonalised."""
     basis, rows = [start / np.linalg.norm(start)], []
     for _ in range(num):
-        v = matrix @ basis[-1]
+        v = diagonal * basis[-1]
         row = np.array([b @ v for b in basis])
         for _ in range(2):
             v = v - sum((b @ v) * b for b in basis)
         rows.append(row[-1])
         basis.append(v / np.linalg.norm(v))
     basis = np.stack(basis[:-1])
-    return basis @ matrix @ basis.T
+    return (basis * diagonal) @ basis.T
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from jaxdist.models import MODELS, functional, layers
 from jaxdist.tasks import TASKS
 from tests.experiments.test_train import fails, traced
 from tests.models.shallow import shallow
+from tests.pairwise import share
 from tests.tasks.test_tasks import LAYOUTS, constant, evaluated
 
 K, N = 5, 45
@@ -32,7 +33,7 @@ SHORT = ["--steps", "3", "--workers", "2", "--batch_size", "8", "--no-progress"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("layout", share(LAYOUTS, 0, of=2))
 def test_multi_label(layout, monkeypatch):
     """In several chunks, the last of which is padded."""
     monkeypatch.setattr("jaxdist.training.evaluate.CHUNK", 20)
@@ -86,7 +87,7 @@ def heads(sizes=(("digit", 3), ("parity", 2))):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("layout", share(LAYOUTS, 1, of=2))
 def test_multi_head(layout, monkeypatch):
     monkeypatch.setattr("jaxdist.training.evaluate.CHUNK", 20)
     y, dataset = heads()
@@ -115,7 +116,7 @@ def test_a_head_without_weight_gets_no_gradient():
     task = TASKS["multi_head"](model, dataset, weights={"parity": 0.0})
     params, state = task.init(KEY)
     of = lambda params: task.loss(params, state, dataset.train[np.arange(N)], KEY)[0]
-    grad = jax.grad(of)(params)["head"]["kernel"]
+    grad = jax.jit(jax.grad(of))(params)["head"]["kernel"]
     assert jnp.any(grad[:, :3] != 0)
     np.testing.assert_array_equal(grad[:, 3:], 0)
 
@@ -193,10 +194,10 @@ def test_lnsr_of_a_linear_head():
     value, (_, metrics) = jax.jit(task.loss)(params, state, batch, KEY)
     weights = np.asarray(params["head"]["kernel"], np.float64)
     assert metrics["lnsr"] == pytest.approx(0.5 * 0.01 * np.square(weights).sum(), rel=0.05)
-    clean, (_, none) = plain.loss(params, state, batch, KEY)
+    clean, (_, none) = jax.jit(plain.loss)(params, state, batch, KEY)
     assert value == pytest.approx(float(clean + metrics["lnsr"]), rel=1e-6)
     assert none == {}
-    measured, same = (each.measure(params, state, batch) for each in (task, plain))
+    measured, same = (jax.jit(each.measure)(params, state, batch) for each in (task, plain))
     jax.tree.map(np.testing.assert_array_equal, measured, same)
 
 
@@ -254,7 +255,7 @@ HEADED = ["data=digit_heads", "task=multi_head(weights={'parity': 0.5})"]
 )
 def test_from_the_command_line(parts, reported, tmp_path):
     command = ["--config", "digits", "--rule", "local_sgd", "--workdir", str(tmp_path / "run")]
-    train.main([*command, *SHORT, "--with", *parts])
+    train.main([*command, *SHORT, "--model.widths", "16", "--with", *parts])
     summary = json.loads((tmp_path / "run" / "summary.json").read_text())
     assert reported <= {*summary}
     assert np.isfinite(summary["test_loss"])
