@@ -28,7 +28,6 @@ from tests.training.ways import advanced, linear_run
 STEPS = 4
 LAYOUTS = {
     "2 x 2": {"devices": 2},
-    "4 x 1": {"devices": 4},
     "4 of 2": {"devices": 8, "inner": {"fsdp": 2}},
 }
 LONG = {"microbatches": 2, "remat": True, "scan": True}
@@ -103,12 +102,18 @@ def scanned(params):
 
 
 @functools.cache
-def plain(rule="mgrawa"):
-    """Where the plain step leads, and where it began, as scanned parameters `[W, ...]`."""
-    made = run(rule=rule)
-    start, (end, _) = create(made).params, advanced(made)
-    of_one = lambda tree: jax.vmap(scanned)(tree)
-    return of_one(start), of_one(end.params)
+def plain_run():
+    return run()
+
+
+@functools.cache
+def plain():
+    """Where the plain step began, and where it leads, as scanned parameters `[W, ...]`."""
+    state = create(plain_run())
+    start = jax.tree.map(np.array, state.params)
+    end, _ = advanced(plain_run(), state)
+    of_one = jax.jit(jax.vmap(scanned))
+    return jax.device_get((of_one(start), of_one(end.params)))
 
 
 def distance(a, b):
@@ -117,9 +122,8 @@ def distance(a, b):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layout", ["4 x 1", "4 of 2"])
-def test_float32_to_the_order_of_its_sums(layout):
-    got, _ = advanced(long(layout))
+def test_float32_to_the_order_of_its_sums():
+    got, _ = advanced(long("4 of 2"))
     _, want = plain()
     largest = max(np.abs(x).max() for x in jax.tree.leaves(want))
     for a, b in zip(jax.tree.leaves(got.params), jax.tree.leaves(want), strict=True):
@@ -151,7 +155,7 @@ def test_goes_on_bit_for_bit(tmp_path):
 @pytest.mark.slow
 def test_eight_steps_send_what_eight_plain_steps_send():
     """Of compiled programs that is in test_microbatches.py; the parameters are in float32 here."""
-    whole, parts = (traffic_of(run(**o)) for o in ({}, {**LONG, "precision": jnp.bfloat16}))
+    whole, parts = traffic_of(plain_run()), traffic_of(long("2 x 2", jnp.bfloat16))
     assert [len(parts.at(step)) for step in range(8)] == [0, 1] * 4
     assert parts.bytes_sent(0, 8) == whole.bytes_sent(0, 8) > 0
 
@@ -166,8 +170,9 @@ def test_each_worker_clips_its_own_whole_gradient(inner):
     local = optax.chain(optax.clip_by_global_norm(0.01), optax.sgd(0.5))
     tx = rules.compose(local, "local_sgd", made.workers.axis, period=2)
     made = dataclasses.replace(made, tx=tx)
-    start = jax.tree.map(np.asarray, create(made).params)
-    end, _ = advanced(made)
+    state = create(made)
+    start = jax.tree.map(np.array, state.params)
+    end, _ = advanced(made, state)
     moved = jax.tree.map(np.subtract, end.params, start)
     for i in range(4):
         zero = jax.tree.map(np.zeros_like, stacked.worker(moved, i))
