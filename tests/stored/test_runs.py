@@ -29,6 +29,8 @@ def released_parameters(root, name, run=None):
     leaves = [np.asarray(x) for x in jax.tree.leaves(loaded.train_state.params)]
     sums = [x.astype(float).ravel() @ np.arange(1, x.size + 1) for x in leaves]
     np.testing.assert_allclose(sums, read(root / "parameter_sums.json")[name], rtol=1e-9)
+    on_demand = training.load(cases.run_folder(root, name), loaded.run, lazy=True)
+    assert on_demand.portable("mean").checksum == loaded.portable("mean").checksum
     assert snapshot(root) == before
     return leaves
 

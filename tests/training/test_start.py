@@ -11,9 +11,10 @@ import pytest
 import jaxdist
 from jaxdist import stacked
 from jaxdist.cli import export, sweep, train
-from jaxdist.config import load
+from jaxdist.config import build, load, opening
 from jaxdist.training import Start, create, make_evaluate, portable
 from jaxdist.training import train as train_run
+from jaxdist.training.checkpoint import Checkpoints
 from jaxdist.training.state import initial_model
 from tests.experiments.test_train import fails
 from tests.training.tiny_runs import norm_net, tiny_run
@@ -246,6 +247,14 @@ def test_a_run_begins_from_a_run_and_from_a_file(source, files, tmp_path, capsys
     said = fails(capsys, train.main, *command, "--start", files[1])
     assert "is of another configuration (start: " in said
     assert "start: " in fails(capsys, train.main, *command)
+
+
+def test_a_start_from_a_run_needs_no_other_process_and_no_examples(source, monkeypatch):
+    wanted = flat(load(source).center)
+    monkeypatch.setattr(jax, "process_count", lambda: 2)
+    monkeypatch.delattr(Checkpoints, "_make_manager")  # which waits for all processes
+    monkeypatch.delattr(opening, "_as_recorded")
+    assert_same(opening.read_start(str(source), "center", build).leaves, wanted)
 
 
 def test_a_run_without_a_start_is_described_as_before(source):
