@@ -86,12 +86,13 @@ def _preflight(argv: Sequence[str], given: argparse.Namespace) -> None:
         config = _placed(arguments.run, len(machine.devices), "workers" in names)
         name = given.config + (f", {rule}" if rule else "")
         config, assumed = without_data(config, arguments.shapes)
-        print(f"Compiling {name} for {machine.name}. {assumed or ''}".strip(), file=sys.stderr)
         run = _build(config, machine.devices)
+        print(f"Compiling {name} for {machine.name}. {assumed or ''}".strip(), file=sys.stderr)
         options = {"saved_workers": arguments.saved_workers, "quick": arguments.quick}
         try:
             report = preflight(run, machine, show=progress, **options)
         except jax.errors.JaxRuntimeError as error:
+            print(file=sys.stderr)  # ends the line of progress
             (first, *_), notes = str(error).splitlines(), getattr(error, "__notes__", [])
             raise ValueError(" ".join(["the compiler failed", *notes]) + f": {first}") from error
         show(name, report)

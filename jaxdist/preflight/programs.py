@@ -206,7 +206,7 @@ def step_programs(
         program = round_program(run, traffic, start)
         yield "round", lambda: _step(run, "round", length, program, arguments, batches, options)
     if isinstance(run.way, EveryStep) and any(due for due, _ in traffic.entries):
-        chosen = {"step": None} | chosen
+        chosen = {"step": None, **chosen}
     for name, at in chosen.items():
         yield name, functools.partial(compile_step, run, name, at, **options)
 

@@ -71,7 +71,8 @@ class Report:
     @property
     def missing(self) -> int:
         """The bytes by which the largest program exceeds a chip's memory; 0 if it fits."""
-        return max(self.largest.memory.total - self.capacity, self.largest.capacity is not None, 0)
+        refused = self.largest.capacity is not None
+        return max(self.largest.memory.total - self.capacity, int(refused))
 
     @property
     def step_seconds(self) -> float:

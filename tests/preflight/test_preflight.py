@@ -233,7 +233,7 @@ def here(monkeypatch):
 @pytest.mark.slow
 def test_the_command_compares_rules(here, capsys):
     words = "--config digits --rule mgrawa local_sgd --on v5e:2x4 --rule.period 4 --chip.memory 9e6"
-    command.main(words.split())
+    command.main([*words.split(), "--model.widths", "16"])
     *_, last = capsys.readouterr().out.splitlines()
     found = json.loads(last)
     assert [each["name"] for each in found] == ["digits, mgrawa", "digits, local_sgd"]

@@ -6,12 +6,12 @@ import re
 import jax
 import pytest
 
-from jaxdist.preflight import CHIPS, Target, preflight
-from jaxdist.preflight.programs import around_the_step
+from jaxdist.preflight.programs import around_the_step, compile_step
 from jaxdist.training import train
-from tests.training.tiny_runs import few_digits, norm_net, tiny_run
+from tests.training.tiny_runs import norm_net, tiny_run
 
 OPTIONS = {"rule": "easgd", "revive_every": 2, "batch_norm": "reestimate", "eval_examples": 8}
+MODEL_BYTES = 256 * 256 * 4
 
 
 def wide_net():
@@ -25,20 +25,23 @@ def wide_net():
     return model._replace(init=init)
 
 
+def memory_per_device(num):
+    """The bytes of each program with `num` workers on as many devices."""
+    run = tiny_run(num=num, devices=num, model=wide_net(), **OPTIONS)
+    found = {"step": compile_step(run, "step").memory.total}
+    for name, lowered in around_the_step(run, saved_workers=2 * num).items():
+        of = lowered.compile().memory_analysis()
+        results = of.output_size_in_bytes - of.alias_size_in_bytes
+        found[name] = of.argument_size_in_bytes + of.temp_size_in_bytes + results
+    return found
+
+
 @pytest.mark.slow
 def test_memory_per_device_does_not_grow_with_the_workers():
     """Gathering the workers on a device would add at least four copies of the model."""
-    memory = {}
-    for num in (4, 8):
-        run = tiny_run(num=num, devices=num, model=wide_net(), dataset=few_digits(), **OPTIONS)
-        machine = Target("CPUs", CHIPS["v5e"], jax.devices()[:num])
-        report = preflight(run, machine, saved_workers=2 * num)
-        memory[num] = {p.name: p.memory for p in (*report.programs, *report.others)}
-    assert {"sync", "create", "digest", "revive", "resize", "evaluation: pool"} < memory[8].keys()
-    growth = {
-        name: (each.total - memory[4][name].total) / each.parameters
-        for name, each in memory[8].items()
-    }
+    few, many = memory_per_device(4), memory_per_device(8)
+    assert {"step", "create", "digest", "revive", "resize", "evaluation: pool"} < many.keys()
+    growth = {name: (many[name] - few[name]) / MODEL_BYTES for name in many}
     assert {name: models for name, models in growth.items() if models > 0.05} == {}
 
 
@@ -46,11 +49,11 @@ def test_memory_per_device_does_not_grow_with_the_workers():
 def test_a_run_gives_its_model_to_no_program_that_preflight_lacks(
     programs_of_its_own, tmp_path, caplog
 ):
-    """Programs are recognised by name; that of the step and of re-estimation is shared."""
+    """Programs that take the kernel `[64, 10]`, by name; step and re-estimation share theirs."""
     run = tiny_run(num=2, devices=2, model=wide_net(), steps=2, **OPTIONS)
     with caplog.at_level(logging.DEBUG, logger="jax._src.interpreters.pxla"):
         train(run, tmp_path, progress=False)
-    compiling = [re.match(r"Compiling jit\((.+?)\) .*256,256\]", said) for said in caplog.messages]
+    compiling = [re.match(r"Compiling jit\((.+?)\) .*64,10\]", said) for said in caplog.messages]
     executed = {f"jit_{match[1].strip('<>')}".strip("_") for match in compiling if match}
     name = lambda lowered: re.search(r"module @(\w+)", lowered.as_text())[1].strip("_")
     listed = {name(lowered) for lowered in around_the_step(run).values()}
