@@ -9,12 +9,11 @@ import io
 import os
 import textwrap
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from jaxdist import files
+from jaxdist import files, storage
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -86,7 +85,7 @@ def figure(
             drawn = io.BytesIO()
             dated: dict[str, Any] = {"metadata": {"CreationDate": None}} if ending == "pdf" else {}
             made.savefig(drawn, format=ending, dpi=DPI, **dated)
-            files.write_atomically(Path(path).with_suffix(f".{ending}"), drawn.getvalue())
+            files.write_atomically(storage.located(path).with_suffix(f".{ending}"), drawn.getvalue())
 
 
 class Legend:

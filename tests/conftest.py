@@ -35,6 +35,8 @@ if not hasattr(sys.modules.get("sitecustomize"), "CHANGES"):
     assert "jax" not in sys.modules
     runpy.run_path(str(STARTUP / "sitecustomize.py"))
 
+sys.modules["gcsfs"] = None  # so gs:// is refused, and no test reaches Cloud Storage by mistake
+
 import jax  # noqa: E402
 import pytest  # noqa: E402
 

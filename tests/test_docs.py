@@ -287,7 +287,7 @@ def test_nothing_is_installed_by_a_name_that_no_registry_has():
 
 @pytest.mark.parametrize("command", commands())
 def test_every_flag_of_a_command_exists(command, monkeypatch, tmp_path):
-    module, *given = shlex.split(command)
+    module, *given = shlex.split(command.replace("gs://", ""))  # no test may reach a real bucket
     if command.endswith(("...", ".NAME", "--template NAME")):
         return
     parse = argparse.ArgumentParser.parse_known_args
