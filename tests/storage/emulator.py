@@ -1,7 +1,7 @@
 """gcp-storage-emulator in a loopback-only network namespace, with preconditions and failures.
 
-The emulator ignores generation preconditions. The handler here adds them as Cloud Storage documents
-them; requests are served one at a time, so a check and its write are atomic.
+The emulator ignores generation preconditions and the offsets of a listing. The handler here adds
+both; requests are served one at a time, so a check and its write are atomic.
 """
 
 import contextlib
@@ -102,7 +102,19 @@ def _handler():
                 self.refuse(HTTPStatus(status))
             elif empty:  # the emulator crashes on an upload without a body
                 self.upload_empty(bucket, key)
-            return not (status or empty)
+            elif "startOffset" in query:
+                self.list_range(bucket, query["startOffset"], query.get("endOffset"))
+            else:
+                return True
+            return False
+
+        def list_range(self, bucket, start, end):
+            if bucket not in self.storage.buckets:
+                self.refuse(HTTPStatus.NOT_FOUND)
+                return
+            stored = self.storage.objects.get(bucket, {})
+            names = [name for name in sorted(stored) if start <= name and (not end or name < end)]
+            self.answer(HTTPStatus.OK, {"items": [stored[name] for name in names]})
 
         def precondition(self, query):
             generation = self.server.generation(self.object)

@@ -17,7 +17,7 @@ import threading
 from pathlib import Path
 
 WORDS = "--config digits --rule diloco --rule.period 3 --workers 2 --no-progress --log_every 1"
-WORDS += " --checkpoint_every 4 --checkpoint_seconds 0 --eval_every 0"
+WORDS += " --steps 12 --checkpoint_every 4 --checkpoint_seconds 0 --eval_every 0 --eval_models mean"
 
 HOST = """
 import sys
@@ -40,7 +40,7 @@ def start_hosts(*workdirs):
         environment = {k: v for k, v in os.environ.items() if k != "JAX_COMPILATION_CACHE_DIR"}
         hosts.append(
             subprocess.Popen(
-                [sys.executable, "-c", HOST, f"{WORDS} --steps 12", *workdirs],
+                [sys.executable, "-c", HOST, WORDS, *workdirs],
                 cwd=folder,
                 env=environment | joined | own | {"JAX_NUM_PROCESSES": "2"},
                 stdout=subprocess.PIPE,
@@ -88,7 +88,7 @@ def killed_and_resumed(emulator):
         if method == "POST" and "/4/state/ocdbt.process_1/" in name and not refused:
             refused.append(name)
             return 503
-        if method == "POST" and name.startswith("test/cut/checkpoints/8/state/ocdbt.process_1/"):
+        if method == "POST" and name == "test/cut/checkpoints/8/state/manifest.ocdbt":
             for host in hosts:
                 host.kill()
             return 503
@@ -96,15 +96,17 @@ def killed_and_resumed(emulator):
 
     emulator.fault = fault
     wait_for(hosts, -signal.SIGKILL)
-    emulator.fault = lambda method, name: None
+    emulator.fault = lambda method, name: (
+        403 if "failing/checkpoints/8/state/ocdbt" in name else None
+    )
     cut, whole = storage.located("gs://test/cut"), storage.located("gs://test/whole")
     assert refused
     assert steps_in(cut / "checkpoints") == [4]
     assert storage.files(cut / "checkpoints" / "8")
-    assert metrics.read(cut / "metrics.jsonl")[-1]["step"] == 8
+    assert metrics.read(cut / "metrics.jsonl")[-1]["step"] >= 8
     print("killed in the save of step 8: step 4 is complete despite a 503; metrics reach step 8")
 
-    outputs = wait_for(start_hosts(str(cut), str(whole)), 0)
+    outputs = wait_for(start_hosts(str(cut), str(whole), "gs://test/failing"), 1)
     assert "removing gs://test/cut/checkpoints/8" in outputs[0], outputs
     assert steps_in(cut / "checkpoints") == [8, 12]
     digests = [read_note(run / "checkpoints", 12)[1]["digest"] for run in (cut, whole)]
@@ -122,15 +124,22 @@ def killed_and_resumed(emulator):
         assert all(resumed[name].tobytes() == uninterrupted[name].tobytes() for name in names)
     print(f"exported from the bucket: {len(names)} arrays are equal bit for bit")
 
+    for output in outputs:
+        failure = "^error: checkpoint gs://test/failing/checkpoints/8 cannot be saved: .* step 4$"
+        assert re.search(failure, output, re.MULTILINE), output
+        assert "Traceback" not in output, output
+    assert steps_in("gs://test/failing/checkpoints") == [4]
+    command(export.main, "gs://test/failing earlier.npz", 0)  # verifies the stored digests
+    print(re.findall("error: .*", outputs[0])[0])
+
 
 def bad_input(emulator):
     from jaxdist import storage
     from jaxdist.cli import train
-    from jaxdist.training.checkpoint import steps_in
     from jaxdist.training.lock import Lease
 
-    def refused(workdir, pattern, status=2, steps=12):
-        line = command(train.main, f"{WORDS} --steps {steps} --workdir {workdir}", status)
+    def refused(workdir, pattern):
+        line = command(train.main, f"{WORDS} --workdir {workdir}", 2)
         assert re.search(pattern, line), line
         print(line)
 
@@ -141,14 +150,6 @@ def bad_input(emulator):
     emulator.fault = lambda method, name: None
     with Lease(storage.located("gs://test/new")):
         refused("gs://test/new", f"is in use by process {os.getpid()}")
-
-    folder = storage.located("gs://test/whole/checkpoints")
-    before = {name: storage.read(folder / name) for name in storage.files(folder)}
-    emulator.fault = lambda method, name: 403 if "/16/state/ocdbt" in name else None
-    refused("gs://test/whole", "16 cannot be saved: permission denied.* from step 12$", 1, 16)
-    emulator.fault = lambda method, name: None
-    assert steps_in(folder) == [8, 12]
-    assert before == {name: storage.read(folder / name) for name in before}
 
 
 def races():

@@ -1,11 +1,11 @@
 """The real Cloud Storage clients, which must never run outside a loopback-only namespace."""
 
-import importlib.util
 import os
 import shutil
 import signal
 import subprocess
 import sys
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 import pytest
@@ -18,7 +18,7 @@ ISOLATED = ["unshare", "--map-root-user", "--net"]
 @pytest.mark.slow
 def test_two_hosts_are_killed_in_a_save_resume_and_export(tmp_path):
     """`scenario.py` holds the checks, including those of bad input and of conditional writes."""
-    if not all(map(importlib.util.find_spec, ["gcsfs", "gcp_storage_emulator"])):
+    if not all(map(PathFinder.find_spec, ["gcsfs", "gcp_storage_emulator"])):
         pytest.skip("needs the extra gcs and gcp-storage-emulator")
     if not shutil.which("unshare") or subprocess.run([*ISOLATED, "true"]).returncode:
         pytest.skip("cannot create a network namespace, outside which no cloud client may run")

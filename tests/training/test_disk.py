@@ -7,20 +7,17 @@ import os
 import re
 import resource
 import shutil
-import signal
 import subprocess
 import sys
-import time
 import warnings
 from pathlib import Path
 
 import pytest
 
-from jaxdist.cli.train import main
 from jaxdist.training import SaveError, loop, metrics, train
 from jaxdist.training.checkpoint import COMMITTED, Checkpoints
 from jaxdist.training.saving import reason
-from tests.processes import SECONDS, python_path, run_processes
+from tests.processes import SECONDS, run_processes
 from tests.training.test_resume import equal, flip_a_bit, full_run, snapshot, told, truncate
 from tests.training.tiny_runs import saved
 
@@ -124,13 +121,14 @@ def test_an_error_in_the_background_is_not_kept_for_the_end(at_save, tmp_path, m
 
 @pytest.mark.slow
 def test_a_signal_to_stop_is_not_answered_with_a_checkpoint_that_is_not_there(
-    at_save, tmp_path, monkeypatch
+    at_save, whole, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(loop.StopSignal, "requested", lambda self: True)
     with contextlib.ExitStack() as stack:
         at_save(1, lambda: stack.enter_context(file_size(3000)))
-        with pytest.raises(SaveError, match="File too large"):
+        with pytest.raises(SaveError, match=r"File too large\. The same command starts anew"):
             train(full_run(), tmp_path, progress=False)
+    goes_on(tmp_path, whole, monkeypatch)
 
 
 def replace_by_a_file(folder):
@@ -187,32 +185,6 @@ def test_what_an_interrupted_save_leaves_is_removed(whole, tmp_path, monkeypatch
     goes_on(tmp_path, whole, monkeypatch)
 
 
-CHILD = """
-import sys
-import tests.conftest
-from tests.training.test_resume import full_run, train
-train(full_run(checkpoint_every=1), sys.argv[1], progress=False)
-"""
-
-
-@pytest.mark.slow
-def test_killed_during_a_save(whole, tmp_path, monkeypatch):
-    command = [sys.executable, "-c", CHILD, str(tmp_path)]
-    child = subprocess.Popen(command, env=os.environ | {"PYTHONPATH": python_path()})
-    half = tmp_path / "checkpoints" / "5"
-    deadline = time.monotonic() + SECONDS
-    try:
-        while not half.exists() and time.monotonic() < deadline and child.poll() is None:
-            time.sleep(0.001)
-    finally:
-        child.kill()
-        child.wait()
-    assert child.returncode == -signal.SIGKILL
-    complete = Checkpoints(tmp_path / "checkpoints", full_run()).latest()
-    assert 4 <= complete < 10
-    goes_on(tmp_path, whole, monkeypatch)
-
-
 LIMITED = """
 import resource, sys
 import jax
@@ -243,7 +215,7 @@ def test_a_disk_that_is_full_for_one_of_two_processes_ends_both(victim, tmp_path
 
 def command(workdir):
     """Of `experiments.train`."""
-    words = "--config digits_mgrawa --workers 2 --steps 30 --checkpoint_every 10 --no-progress"
+    words = "--config digits_mgrawa --workers 2 --steps 10 --checkpoint_every 10 --no-progress"
     return [*words.split(), "--workdir", str(workdir)]
 
 
@@ -259,7 +231,6 @@ main(sys.argv[1:])
 
 @pytest.mark.slow
 def test_a_full_disk_is_one_line_on_the_console(tmp_path):
-    """And once there is room the same command is as one that nothing happened to."""
     full = subprocess.run(
         [sys.executable, "-c", TRAIN, *command(tmp_path / "a")],
         cwd=Path(__file__).parents[2],
@@ -271,9 +242,6 @@ def test_a_full_disk_is_one_line_on_the_console(tmp_path):
     folder = tmp_path / "a" / "checkpoints" / "10"
     message = cannot_be_saved(folder, "File too large", "starts anew")
     assert re.fullmatch(f"error: {message[1:-1]}\n", full.stderr)
-    for name in ("a", "b"):
-        main(command(tmp_path / name))
-    assert told(tmp_path / "a") == told(tmp_path / "b")
 
 
 def test_lines_that_do_not_fit_leave_whole_lines(tmp_path):

@@ -23,9 +23,13 @@ STEPS = 100_000
 
 TRAIN = f"""
 import sys
-from jaxdist.cli.train import main
-main(["--config", "digits_mgrawa", "--workers", "2", "--steps", "{STEPS}", "--eval_every", "0",
-      "--checkpoint_every", "0", "--no-progress", "--workdir", sys.argv[1]])
+from jaxdist import cli
+from jaxdist.training import multihost, train
+from tests.training.ways import linear_run
+multihost.initialize()
+run = linear_run("local_sgd", {{"period": 4}}, num=2, devices=2, steps={STEPS})
+with cli.clean_errors(traceback=False):
+    train(run, sys.argv[1], progress=False)
 """
 
 
@@ -72,8 +76,9 @@ def test_sigterm_saves_and_the_run_goes_on_bitwise(terminated, tmp_path):
 
 @pytest.mark.slow
 def test_sigterm_at_the_last_step_is_too_late(terminated, tmp_path):
+    """An evaluation of one batch is not interrupted."""
     terminated(10)
-    assert train(full_run(), tmp_path, progress=False)["steps"] == 10
+    assert train(full_run(eval_models=("mean",)), tmp_path, progress=False)["steps"] == 10
 
 
 def test_no_signal_is_no_stop():

@@ -151,14 +151,25 @@ from jaxdist.training import multihost
 multihost.initialize()
 from jaxdist import cli
 from tests.training.test_resume import full_run, train
+import jax
+from jaxdist.training import loop, sharing
+sharing.PATIENCE, loop.Startup = 0, None  # nothing may be compiled
+run = full_run(num=16, devices=16)
+try:
+    train(run, f"{sys.argv[1]}/host{jax.process_index()}", progress=False)
+except ValueError as error:
+    print(error)
 with cli.clean_errors(traceback=False):
-    train(full_run(num=16, devices=16), sys.argv[1], progress=False)
+    train(run, sys.argv[1], progress=False)
 """
 
 
 @pytest.mark.slow
 def test_all_processes_of_a_run_are_refused(tmp_path):
+    """First with a folder for each process, then with a folder that another run holds."""
     owned(tmp_path)
     for status, output in run_processes(2, BOTH, tmp_path):
         assert status == 2, output
         assert f"in use by process {os.getpid()} of" in output
+        assert "is not shared: process 1 of 2 cannot see the files of process 0" in output
+    assert os.listdir(tmp_path / "host0") == []

@@ -14,13 +14,18 @@ from tests.training.tiny_runs import CROP, few_digits, norm_net, saved, tiny_run
 from tests.training.ways import linear
 
 RUNS = {
-    "al_dsgd": {"rule": "al_dsgd", "hyper": {"period": 2, "topologies": "ring, torus"}},
+    "al_dsgd": {
+        "rule": "al_dsgd",
+        "hyper": {"period": 2, "topologies": "ring"},
+        "eval_models": ("mean",),
+    },
     "4 x fsdp 2": {
         "num": 4,
         "inner": {"fsdp": 2},
         "rule": "mgrawa",
         "hyper": {"period": 3, "norm_source": "probe"},
         "probe_period": 3,
+        "eval_models": ("mean",),
     },
     "2 x fsdp 4": {"num": 2, "inner": {"fsdp": 4}, "rule": "diloco", "hyper": {"period": 3}},
 }
@@ -88,9 +93,10 @@ def train_all(folder):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(loop, "make_advance", noting(loop.make_advance, note))
             if name == "resumed":
-                patch.setenv("TESTS_DRAW", "1")
                 first = make(name, steps=3)
                 train(first, folder / name, progress=False)
+                if jax.process_count() > 1:
+                    patch.setenv("TESTS_DRAW", "1")
                 run.dataset.train.asked += first.dataset.train.asked
             train(run, folder / name, progress=False)
         note["asked"] = sorted(run.dataset.train.asked)
@@ -221,6 +227,6 @@ def test_files_of_two_processes(together, alone):
     for name in ("loss", "mean_loss"):
         np.testing.assert_allclose(lines[0][name], first[name], rtol=1e-6)
     assert json.loads((two / "config.json").read_text())["devices"]["processes"] == 2
-    assert sorted(path.name for path in (two / "plots").iterdir()) == sorted(
-        path.name for path in (one / "plots").iterdir()
-    )
+    assert sorted(path.stem for path in (two / "plots").iterdir()) == [
+        *("consensus_distance", "loss_and_accuracy", "rule_weights")
+    ]

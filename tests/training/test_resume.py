@@ -14,11 +14,11 @@ import pytest
 
 from jaxdist.flatness import sam_value_and_grad
 from jaxdist.training import train
-from jaxdist.training.checkpoint import COMMITTED
+from jaxdist.training.checkpoint import steps_in
 from jaxdist.training.ways import Rounds
 from tests.processes import kill_when_stuck
 from tests.training.tiny_runs import CROP, norm_net, saved, tiny_run
-from tests.training.ways import linear
+from tests.training.ways import linear_run
 
 TIMES = ("seconds", "train_seconds", "steps_per_second", "input_wait")
 
@@ -93,7 +93,7 @@ WITH_MEMORY = {
     "streaming_diloco": {"period": 6, "fragments": 2, "delay": 2},  # at step 5 one is on its way
     "lasgd": {"period": 4, "delay": 3, "compress": "int8"},  # at step 5 as well
     "overlap_local_sgd": {"period": 4},
-    "al_dsgd": {"topologies": "torus, ring", "budget": 0.5, "compress": "int8"},
+    "al_dsgd": {"topologies": "ring, star", "budget": 0.5, "compress": "int8"},
     "sgp": {"topology": "exponential, star(weights='metropolis')"},
     "noloco": {"period": 3},
     "choco": {"compress": "power_sgd(rank=1)"},
@@ -105,7 +105,7 @@ WITH_MEMORY = {
 @pytest.mark.parametrize("rule", WITH_MEMORY)
 def test_whatever_a_rule_remembers_is_in_the_checkpoint(rule, tmp_path):
     """Copies, weights, draws, what was left out or is on its way: ten steps are five and five."""
-    run = tiny_run(rule=rule, hyper=WITH_MEMORY[rule], model=linear(), checkpoint_every=5)
+    run = linear_run(rule, WITH_MEMORY[rule], steps=10, log_every=1, checkpoint_every=5)
     train(run, tmp_path, progress=False)
     whole = saved(run, tmp_path)
     shutil.rmtree(tmp_path / "checkpoints" / "10")
@@ -120,7 +120,18 @@ import sys, threading
 import tests.conftest
 from tests.training.test_resume import full_run, train
 
-run = full_run(checkpoint_every=5)
+from orbax.checkpoint._src.path.atomicity import CommitFileTemporaryPath
+
+commit = CommitFileTemporaryPath.finalize
+
+async def never_for_step_6(folder):
+    if folder.get().name == "6":
+        (folder.get().parents[1] / "saving").touch()
+        threading.Event().wait()
+    await commit(folder)
+
+CommitFileTemporaryPath.finalize = never_for_step_6
+run = full_run(checkpoint_every=3)
 indices = run.sampler.indices
 
 def stuck(worker, step):
@@ -136,17 +147,17 @@ train(run, sys.argv[1], progress=False)
 
 @pytest.mark.slow
 def test_kill_minus_nine(whole, tmp_path):
-    """Seven steps, SIGKILL while a line is being written, the same command again: bitwise."""
-    kill_when_stuck(CHILD, tmp_path / "checkpoints" / "5" / COMMITTED, tmp_path)
+    """Seven steps, SIGKILL during a save and within a line, the same command again: bitwise."""
+    kill_when_stuck(CHILD, tmp_path / "saving", tmp_path)
+    assert steps_in(tmp_path / "checkpoints") == [3]
+    assert (tmp_path / "checkpoints" / "6" / "state").is_dir()
     assert not (tmp_path / "summary.json").exists()
     before = told(tmp_path)
     assert before[-1]["step"] == 6
     with (tmp_path / "metrics.jsonl").open("a") as torn:
         torn.write('{"step": 7, "epoch": 2.33')
-    half_saved = tmp_path / "checkpoints" / "7.orbax-checkpoint-tmp"
-    half_saved.mkdir()
 
-    train(full_run(checkpoint_every=5), tmp_path, progress=False)
+    train(full_run(checkpoint_every=3), tmp_path, progress=False)
     equal(saved(full_run(), tmp_path), whole[1])
     assert told(tmp_path) == told(whole[0])
 

@@ -45,7 +45,7 @@ def test_sigterm_ends_an_evaluation_after_one_batch(tmp_path, monkeypatch):
     """Steps 2 and 4 are evaluated, each in 15 training batches and then 4 test batches."""
     monkeypatch.setattr(evaluate, "CHUNK", 14)
     data = few_digits()
-    sources = {"train": Watched(data.train, 16), "test": Watched(data.test, 14)}
+    sources = {"train": Watched(data.train, 16), "test": Watched(data.test, 13)}
     options = {"steps": 4, "eval_every": 2, "batch_norm": "reestimate", "read_ahead": 0}
     dataset = dataclasses.replace(data, **sources)
     run = tiny_run(num=2, devices=1, rule="local_sgd", model=norm_net(), dataset=dataset, **options)
