@@ -168,7 +168,7 @@ def _arguments(argv: Sequence[str], default: "Config", config: str) -> tuple[Any
         rules: Annotated[tuple[str, ...], tyro.conf.arg(name="rule")] = ()
         imports: Annotated[tuple[str, ...], tyro.conf.arg(name="import")] = ()
         chip: Assumed = Assumed()
-        shapes: Shapes = dataclasses.field(default_factory=Shapes)
+        shapes: Shapes = dataclasses.field(default=Shapes())
         saved_workers: int | None = None
         quick: bool = False
         traceback: bool = False

@@ -41,7 +41,8 @@ class Shapes:
     classes: int | None = None
     examples: int | None = None
 
-    def __post_init__(self) -> None:
+    def check(self) -> None:
+        """Raises a ValueError for sizes out of range, or only one of `input` and `classes`."""
         for size in self.input:
             check_integer("shapes.input", size, 1)
         for name, least in (("classes", 2), ("examples", 1)):
@@ -100,6 +101,7 @@ def without_data(config: Config, shapes: Shapes | None = None) -> tuple[Config, 
         ((32, 32, 3), 50000)
     """
     shapes, factory, options = shapes or Shapes(), config.data.factory, config.data.options()
+    shapes.check()
     tokens, absent = factory in ("tokens", "text"), _absent(factory, options)
     sizes = shapes.examples or EXAMPLES, max((shapes.examples or EXAMPLES) // 16, 1)
     if tokens and shapes.input:

@@ -262,6 +262,7 @@ def test_wrong_arguments(words, said, capsys):
         ("--workers 12", "num=12 with 8 devices"),
         ("--chip.flops 0", "chip.flops=0.0: allowed are finite numbers above 0"),
         ("--chip.flops x", "--chip.flops"),
+        ("--shapes.input 8 8 1", "--shapes.input and --shapes.classes must be given together"),
     ],
 )
 def test_what_does_not_go_with_the_machine(here, words, said, capsys):

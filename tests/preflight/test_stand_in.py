@@ -53,6 +53,6 @@ def test_unknown_shapes_are_asked_for(tmp_path):
     with pytest.raises(ValueError, match=r"not on this machine, so .* --shapes\.input"):
         of("tfds", name="food101", data_dir=str(tmp_path))
     with pytest.raises(ValueError, match="must be given together"):
-        Shapes(input=(8,))
+        of("digits", Shapes(input=(8,)))
     with pytest.raises(ValueError, match="length=0"):
         of("tokens", path="absent", length=0)
