@@ -6,6 +6,7 @@
 
 from collections.abc import Callable
 
+from jaxdist.losses.chunked import chunked_cross_entropy
 from jaxdist.losses.concordance import concordance, expectation, masked_mean, nearest_bin
 from jaxdist.losses.disentangling import center_pull, confusion, gradient_reversal, uniform_mse
 from jaxdist.losses.lnsr import lnsr
@@ -37,6 +38,7 @@ __all__ = [
     "LOSSES",
     "Loss",
     "center_pull",
+    "chunked_cross_entropy",
     "concordance",
     "confusion",
     "cross_entropy",

@@ -20,9 +20,15 @@ from jaxdist.names import lookup
 Loss = Callable[[jax.Array, jax.Array], jax.Array]
 Kind = Literal["label_smoothing", "confidence_penalty", "squared_logits"]
 
+IGNORED = -1
+"""The label of a position that has no loss."""
+
 
 def cross_entropy(logits: jax.Array, labels: jax.Array) -> jax.Array:
     """The mean softmax cross-entropy in nats of logits `[..., K]` and integer labels `[...]`.
+
+    A label of -1 is ignored: the mean is over the other labels, and 0 if there are none. Any other
+    label outside 0..K-1 makes the loss NaN.
 
     Raises:
         ValueError: if the shapes do not fit or the labels are no integers.
@@ -33,7 +39,25 @@ def cross_entropy(logits: jax.Array, labels: jax.Array) -> jax.Array:
     """
     logits, labels = map(_array, (logits, labels))
     check_labels(logits, labels)
-    return optax.softmax_cross_entropy_with_integer_labels(widened(logits), labels).mean()
+    return labelled_mean(cross_entropies(logits, labels), labels)
+
+
+def cross_entropies(logits: jax.Array, labels: jax.Array) -> jax.Array:
+    """The cross-entropy of each label, `[...]`: 0 for -1, and NaN for any other unknown label."""
+    labels = jnp.asarray(labels).astype(jnp.int32)
+    each = optax.softmax_cross_entropy_with_integer_labels(widened(logits), jnp.maximum(labels, 0))
+    return jnp.where(labels < 0, jnp.where(labels == IGNORED, 0, jnp.nan), each)
+
+
+def is_labelled(labels: jax.Array) -> jax.Array:
+    """Whether each label counts, that is, differs from -1."""
+    return jnp.asarray(labels).astype(jnp.int32) != IGNORED
+
+
+def labelled_mean(each: jax.Array, labels: jax.Array) -> jax.Array:
+    """The mean of the values whose label is not -1, or 0 if there are none."""
+    counted = is_labelled(labels)
+    return jnp.where(counted, each, 0).sum() / jnp.maximum(counted.sum(), 1).astype(each.dtype)
 
 
 def output_regularized(*, coef: float = 0.1, kind: Kind = "label_smoothing") -> Loss:
@@ -44,7 +68,8 @@ def output_regularized(*, coef: float = 0.1, kind: Kind = "label_smoothing") -> 
         kind: the penalty: "label_smoothing", "confidence_penalty" or "squared_logits".
 
     Returns:
-        `loss(logits, labels)` of logits `[..., K]` and integer labels `[...]`, a scalar.
+        `loss(logits, labels)` of logits `[..., K]` and integer labels `[...]`, a scalar. Labels
+        of -1 are ignored, as in `cross_entropy`.
 
     Raises:
         ValueError: if `coef` is negative or `kind` unknown.
@@ -57,7 +82,11 @@ def output_regularized(*, coef: float = 0.1, kind: Kind = "label_smoothing") -> 
     _check(coef, kind)
 
     def loss(logits, labels):
-        return output_regularized_cross_entropy(logits, labels, coef=coef, kind=kind).mean()
+        logits, labels = map(_array, (logits, labels))
+        check_labels(logits, labels)
+        known = labels * (labels != IGNORED) if labels.dtype.kind == "i" else labels
+        each = output_regularized_cross_entropy(logits, known, coef=coef, kind=kind)
+        return labelled_mean(each, labels)
 
     return loss
 
@@ -175,7 +204,9 @@ def _check(coef, kind) -> None:
     lookup(_PENALTIES, kind, "kind of output regularisation:")
 
 
-def check_labels(logits: jax.Array, labels: jax.Array, classes: int = 2) -> None:
+def check_labels(
+    logits: jax.Array | jax.ShapeDtypeStruct, labels: jax.Array, classes: int = 2
+) -> None:
     """Raises a ValueError unless there is one integer label for the logits of each `classes`."""
     if logits.ndim == 0 or logits.shape[-1] < classes or labels.shape != logits.shape[:-1]:
         raise ValueError(

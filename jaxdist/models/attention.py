@@ -18,7 +18,9 @@ _FUSED = "__cudnn$fmha"
 _LARGEST = 128  # numbers of a head that the kernels take on every GPU
 
 
-def causal_attention(q: jax.Array, k: jax.Array, v: jax.Array) -> jax.Array:
+def causal_attention(
+    q: jax.Array, k: jax.Array, v: jax.Array, segments: jax.Array | None = None
+) -> jax.Array:
     """softmax(q k^T / sqrt(D) + mask) v, where a place sees itself and those before it.
 
     The softmax is in float32. On CUDA devices, in bfloat16 or float16, cuDNN computes it without
@@ -28,8 +30,9 @@ def causal_attention(q: jax.Array, k: jax.Array, v: jax.Array) -> jax.Array:
 
     Args:
         q: queries `[B, T, heads, D]`.
-        k: keys, the same shape.
-        v: values, the same shape.
+        k: keys `[B, T, K, D]`, where K divides the heads.
+        v: values, shaped like the keys.
+        segments: integers `[B, T]`; a position attends only to its own segment.
 
     Returns:
         `[B, T, heads, D]`.
@@ -47,8 +50,14 @@ def causal_attention(q: jax.Array, k: jax.Array, v: jax.Array) -> jax.Array:
     if split > 1 and (not names or len(q) % (split // heads) or q.shape[2] % heads):
         which = "xla"  # JAX cannot partition the kernels over axes that are not manual
 
+    mask = None
+    if segments is not None:
+        which, mask = "xla", segments[:, None, :, None] == segments[:, None, None, :]
+
     def attend(q, k, v):
-        return jax.nn.dot_product_attention(q, k, v, is_causal=True, implementation=which)
+        return jax.nn.dot_product_attention(
+            q, k, v, mask=mask, is_causal=True, implementation=which
+        )
 
     with jax.named_scope(SCOPE):
         return attend(q, k, v) if which == "xla" or split == 1 else _split(attend, names)(q, k, v)

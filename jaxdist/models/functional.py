@@ -1,6 +1,7 @@
 """NNX modules as pure functions."""
 
 import functools
+import inspect
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -48,6 +49,10 @@ class Model(NamedTuple):
             the deepest map h; None without `stages`.
         features: `features(params, state, x) -> [B, ...]`, the input of the last layer in
             evaluation mode; None where the model does not offer it.
+        hidden: `hidden(params, state, x, train, key=None) -> (h, head, new_state)`, the final
+            hidden states `[B, T, E]` and the output matrix `[V, E]` of a language model whose
+            logits are `h @ head.T`. A loss can then avoid holding all logits. None for other
+            models.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -60,6 +65,7 @@ class Model(NamedTuple):
     stages: Callable[[Params, State, jax.Array], tuple[jax.Array, ...]] | None = None
     finish: Callable[[Params, State, jax.Array], jax.Array] | None = None
     features: Callable[[Params, State, jax.Array], jax.Array] | None = None
+    hidden: Callable[..., tuple[jax.Array, jax.Array, State]] | None = None
 
 
 def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> Model:
@@ -68,9 +74,9 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
     Any module works whose call is `y = module(x)` and which leaves training and evaluation to NNX's
     own flags (`deterministic`, `use_running_average`). One with a method `chain()`, the layers by
     name and in order, as `layers.Chain` has it, offers them; so does one with `maps(x)` and
-    `finish(h)`, as `layers.Staged` has them. `params` holds its `nnx.Param`s,
-    `state` every other variable except random streams, whose keys come from `apply`'s `key` at each
-    call.
+    `finish(h)`, as `layers.Staged` has them, and one with `hidden(x) -> (h, head)`. `params` holds
+    its `nnx.Param`s, `state` every other variable except random streams, whose keys come from
+    `apply`'s `key` at each call.
     Parameters with the metadata `deviation` start normal with that standard deviation, all but very
     large ones from one draw: separate draws, as initializers make them, take XLA several times
     longer to compile.
@@ -107,10 +113,13 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
     )
     measuring = nnx.graphdef(module)
 
-    def run(graphdef, params, state, x, key=None, call=lambda module, x: module(x)):
+    def merge(graphdef, params, state, key):
         params, state = _with_keys(param_keys, params), _with_keys(state_keys, state)
         # Plain arrays, not nnx.State: merge then makes new variables, which grad may trace through.
-        module = nnx.merge(graphdef, params, _streams(stream_keys, key), state)
+        return nnx.merge(graphdef, params, _streams(stream_keys, key), state)
+
+    def run(graphdef, params, state, x, key=None, call=lambda module, x: module(x)):
+        module = merge(graphdef, params, state, key)
         return finished(call(module, x)), _pure(nnx.state(module, _STATE))
 
     finished = precision.widened if dtype is not None else lambda y: y
@@ -129,6 +138,15 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
         if stream_keys:
             check_key(key, "training this model")
         return run(training, params, state, x, key)
+
+    def hidden(params, state, x, train, key=None):
+        if train and stream_keys:
+            check_key(key, "training this model")
+        module = merge(training if train else evaluation, params, state, key if train else None)
+        h, head = module.hidden(x)
+        return h, head, _pure(nnx.state(module, _STATE)) if train else state
+
+    vars(hidden)["of"] = apply  # see `factored`
 
     def statistics(params, state, x):
         return run(measuring, params, state, x)[1]
@@ -172,7 +190,18 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
         stages if staged else None,
         finish if staged else None,
         features if layers is not None else None,
+        hidden if _has_hidden_states(module) else None,
     )
+
+
+def factored(model: Model) -> Callable[..., tuple[jax.Array, jax.Array, State]] | None:
+    """`model.hidden`, or None if `_replace(apply=...)` has since given the model other logits."""
+    return model.hidden if getattr(model.hidden, "of", model.apply) is model.apply else None
+
+
+def _has_hidden_states(module: nnx.Module) -> bool:
+    """Whether `hidden` is a method: it is also a common name for a layer."""
+    return inspect.ismethod(getattr(module, "hidden", None))
 
 
 def _below_last_layer(module: Any, h: jax.Array) -> jax.Array:

@@ -108,6 +108,8 @@ class Task(NamedTuple):
         pixel_range: `pixel_range() -> (black, white)`, the range of the images in a batch, which
             attacks rescale to [0, 1]; None for 0 to 255.
         model: the network, whose feature maps `jaxdist.explain.view_of` offers; or None.
+        weight: `weight(batch) -> scalar`, the number of terms that `loss` averages, such as the
+            unmasked tokens. Microbatches are weighted by it. None weights them equally.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -124,6 +126,7 @@ class Task(NamedTuple):
     probe: Callable[..., tuple[jax.Array, tuple[State, dict[str, jax.Array]]]] | None = None
     pixel_range: Callable[[], tuple[float, float]] | None = None
     model: Model | None = None
+    weight: Callable[[Batch], jax.Array] | None = None
 
     @property
     def sample(self) -> Callable[[Params, State, Batch, jax.Array], Any] | None:

@@ -123,7 +123,7 @@ def _gradient(run: Run) -> Callable:
             return (loss, metrics), new_state, grads
 
         (loss, metrics), new_state, grads = _accumulate(
-            run.microbatches, of_part, params, model_state, batch, (model_key, noise)
+            run.microbatches, of_part, params, model_state, batch, (model_key, noise), task.weight
         )
         return (loss, (new_state, metrics)), grads, features
 
@@ -144,13 +144,20 @@ def make_probe_gradient(run: Run) -> Callable:
 
             return (), model_state, jax.grad(objective)(params)
 
-        return _accumulate(run.microbatches, of_part, params, model_state, batch, rng)[-1]
+        weight = run.task.weight
+        return _accumulate(run.microbatches, of_part, params, model_state, batch, rng, weight)[-1]
 
     return unroll(gradient) if run.local == "unroll" else gradient
 
 
 def _accumulate(
-    num: int, of_part: Callable, params: Any, model_state: Any, batch: Batch, keys: Any
+    num: int,
+    of_part: Callable,
+    params: Any,
+    model_state: Any,
+    batch: Batch,
+    keys: Any,
+    weight: Callable[[Batch], jax.Array] | None = None,
 ) -> tuple[Any, Any, Any]:
     """The mean loss and gradient of `num` equal parts of a batch, one part in memory at a time.
 
@@ -164,6 +171,7 @@ def _accumulate(
         model_state: that the first part starts from, and each other from the one before it.
         batch: leaves `[B, ...]`.
         keys: of the batch; each part has its own.
+        weight: `weight(part)`, by which the means are weighted; None for equal weights.
 
     Returns:
         The means of the scalars and of the gradients, and the model state after the last part
@@ -175,11 +183,18 @@ def _accumulate(
     chex.assert_equal_shape_prefix(jax.tree.leaves(batch), 1)
     parts = jax.tree.map(lambda a: jnp.moveaxis(a.reshape(-1, num, *a.shape[1:]), 1, 0), batch)
 
+    whole = 0 if weight is None else jax.vmap(weight)(parts).sum()
+
     def add(carry, part):
         (model_state, total), (i, part) = carry, part
         own = jax.tree.map(lambda key: jax.random.fold_in(key, i), keys)
         scalars, model_state, grads = of_part(model_state, part, own)
-        return vary((model_state, jax.tree.map(jnp.add, total, wide(grads))), like), scalars
+        grads = wide(grads)
+        if weight is not None:
+            share = weight(part) * num / jnp.where(whole > 0, whole, 1)  # 1 for equal parts
+            scaled = lambda x: jnp.where(share > 0, x * share.astype(wide(x).dtype), 0)
+            scalars, grads = jax.tree.map(scaled, (scalars, grads))
+        return vary((model_state, jax.tree.map(jnp.add, total, grads)), like), scalars
 
     zeros = wide(jax.tree.map(jnp.zeros_like, params))
     start = vary((model_state, zeros), like)
