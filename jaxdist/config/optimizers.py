@@ -1,14 +1,14 @@
 """The local optimizers, schedules, drops and gradients that a run can name."""
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import jax
 import jax.numpy as jnp
 import optax
 
 from jaxdist import attacks, continual, flatness, optimizers
-from jaxdist.checks import check_fraction, check_integer, check_least
+from jaxdist.checks import check_choice, check_fraction, check_integer, check_least
 from jaxdist.collectives import Axis
 from jaxdist.flatness.noise import Scale
 
@@ -84,6 +84,41 @@ def drops(
     return _warmed_up(decay, learning_rate, steps, warmup)
 
 
+def warmup_stable_decay(
+    learning_rate: float,
+    steps: int,
+    *,
+    warmup: float = 0.1,
+    decay: float = 0.1,
+    final: float = 0.1,
+) -> optax.Schedule:
+    """A linear rise, a constant learning rate, then a linear fall at the end of the run.
+
+    The defaults are MaxText's.
+
+    Args:
+        learning_rate: the rate between the warm-up and the decay.
+        steps: length of the run in steps.
+        warmup: fraction of the run over which the learning rate rises linearly from 0.
+        decay: fraction of the run, at its end, over which the learning rate falls linearly.
+        final: final learning rate, as a fraction of the peak learning rate.
+
+    Returns:
+        step -> learning rate.
+    """
+    check_fraction("warmup", warmup, "[0, 1)")
+    check_fraction("decay", decay, "[0, 1]")
+    check_fraction("final", final, "[0, 1]")
+    if warmup + decay > 1:
+        raise ValueError(f"warmup={warmup} and decay={decay} overlap: their sum must be at most 1")
+    rest = steps - round(warmup * steps)
+    fall = min(round(decay * steps), rest)
+    after = optax.constant_schedule(learning_rate)
+    if fall:
+        after = optax.linear_schedule(learning_rate, final * learning_rate, fall, rest - fall)
+    return _warmed_up(after, learning_rate, steps, warmup)
+
+
 def by_step(schedule: optax.Schedule) -> optax.GradientTransformationExtraArgs:
     """Multiplies the updates by the learning rate of the run's step.
 
@@ -109,6 +144,12 @@ def _held(optimizer: optax.GradientTransformation, l2_sp: float) -> optax.Gradie
         return optimizer
     penalty = continual.add_penalty(continual.l2_sp(), strength=l2_sp)
     return optax.chain(penalty, optimizer)
+
+
+def _clipped(optimizer: optax.GradientTransformation, clip: float) -> optax.GradientTransformation:
+    """The optimizer, with its gradient clipped to the norm `clip` unless that is 0."""
+    check_least("clip", clip)
+    return optax.chain(optax.clip_by_global_norm(clip), optimizer) if clip else optimizer
 
 
 def sgd(
@@ -145,6 +186,7 @@ def adamw(
     b1: float = 0.9,
     b2: float = 0.999,
     weight_decay: float = 0.01,
+    decay: Literal["all", "matrices"] = "all",
     clip: float = 0.0,
     l2_sp: float = 0.0,
 ) -> optax.GradientTransformation:
@@ -154,7 +196,9 @@ def adamw(
         learning_rate: step -> learning rate.
         b1: decay rate of the first moment estimate, in [0, 1).
         b2: decay rate of the second moment estimate, in [0, 1).
-        weight_decay: decoupled weight decay of every parameter, multiplied by the learning rate.
+        weight_decay: decoupled weight decay, multiplied by the learning rate.
+        decay: which parameters decay: "all", or "matrices" (kernels and embeddings), which spares
+            norms and biases.
         clip: clip each worker's gradient to this norm; 0 disables clipping.
         l2_sp: L2-SP penalty on the distance from the initial parameters, for fine-tuning.
 
@@ -163,9 +207,51 @@ def adamw(
     """
     for name, value in (("b1", b1), ("b2", b2)):
         check_fraction(name, value, "[0, 1)")
-    optimizer = optax.adamw(learning_rate, b1=b1, b2=b2, weight_decay=weight_decay)
-    optimizer = optax.chain(optax.clip_by_global_norm(clip), optimizer) if clip else optimizer
-    return _held(optimizer, l2_sp)
+    check_choice("decay", decay, ("all", "matrices"))
+    mask = optimizers.matrices if decay == "matrices" else None
+    optimizer = optax.adamw(learning_rate, b1=b1, b2=b2, weight_decay=weight_decay, mask=mask)
+    return _held(_clipped(optimizer, clip), l2_sp)
+
+
+def muon(
+    learning_rate: optax.Schedule,
+    *,
+    momentum: float = 0.95,
+    iterations: int = 5,
+    rms: float = 0.2,
+    b1: float = 0.9,
+    b2: float = 0.95,
+    weight_decay: float = 0.01,
+    clip: float = 0.0,
+    l2_sp: float = 0.0,
+) -> optax.GradientTransformation:
+    """Muon for hidden matrices and Adam for embeddings, head, norms and biases, at AdamW's rates.
+
+    Args:
+        learning_rate: step -> learning rate.
+        momentum: Muon's Nesterov momentum coefficient, in [0, 1).
+        iterations: Newton-Schulz iterations that orthogonalise the momentum.
+        rms: approximate root mean square of Muon's update, before the learning rate.
+        b1: decay rate of Adam's first moment estimate, in [0, 1).
+        b2: decay rate of Adam's second moment estimate, in [0, 1).
+        weight_decay: decoupled weight decay of kernels and embeddings, multiplied by the learning
+            rate.
+        clip: clip each worker's gradient to this norm; 0 disables clipping.
+        l2_sp: L2-SP penalty on the distance from the initial parameters, for fine-tuning.
+
+    Returns:
+        The optimizer of one worker.
+    """
+    optimizer = optimizers.muon(
+        learning_rate,
+        momentum=momentum,
+        iterations=iterations,
+        rms=rms,
+        b1=b1,
+        b2=b2,
+        weight_decay=weight_decay,
+    )
+    return _held(_clipped(optimizer, clip), l2_sp)
 
 
 def spfb(
@@ -311,6 +397,7 @@ DROPS: dict[str, Callable[..., optax.GradientTransformation]] = {
 OPTIMIZERS: dict[str, Callable[..., optax.GradientTransformation]] = {
     "sgd": sgd,
     "adamw": adamw,
+    "muon": muon,
     "spfb": spfb,
     "lspfb": lspfb,
 }
@@ -320,4 +407,5 @@ SCHEDULES: dict[str, Callable[..., optax.Schedule]] = {
     "constant": constant,
     "cosine": cosine,
     "drops": drops,
+    "warmup_stable_decay": warmup_stable_decay,
 }
