@@ -13,6 +13,7 @@ COMMANDS = {
     "report": "write an HTML page about runs",
     "export": "write a run's model to a .safetensors or .npz file",
     "prepare": "download and prepare a tensorflow-datasets data set",
+    "tokenize": "tokenise text into shards for training a language model",
     "preflight": "estimate memory, communication and step time on accelerators",
     "sharpness": "measure the sharpness of the loss at a checkpoint",
     "robustness": "measure accuracy under adversarial attacks",

@@ -49,6 +49,8 @@ from jaxdist.data.sources import (
 )
 from jaxdist.data.table import table
 from jaxdist.data.tfds import tfds
+from jaxdist.data.tokenized import tokenized
+from jaxdist.data.tokenizer import tokenizer_files
 from jaxdist.data.tokens import TokenFile, tokens
 
 DATASETS: dict[str, Callable[..., Dataset]] = {
@@ -72,6 +74,7 @@ DATASETS: dict[str, Callable[..., Dataset]] = {
     "gaussian_classes": gaussian_classes,
     "ranking_lists": ranking_lists,
     "tokens": tokens,
+    "tokenized": tokenized,
     "table": table,
 }
 """Data sets by name: `factory(**options) -> Dataset`."""
@@ -129,6 +132,8 @@ __all__ = [
     "table",
     "text",
     "tfds",
+    "tokenized",
+    "tokenizer_files",
     "tokens",
     "with_flipped_labels",
     "with_label_noise",

@@ -86,24 +86,39 @@ def wide_encoding(head: bytes) -> str | None:
 
 
 @contextlib.contextmanager
-def decompressed(file: Path) -> Iterator[io.BufferedReader]:
+def decompressed(
+    file: Path, opened: io.BufferedReader | None = None
+) -> Iterator[io.BufferedReader]:
     """A file's content, decompressed while it is read if the file is in one of `COMPRESSIONS`.
+
+    Args:
+        file: the file.
+        opened: the file, if the caller has opened it to follow the progress.
 
     Raises:
         ValueError: if the content is damaged, or is in another container format.
     """
     kind = container(head_of(file))
-    with file.open("rb") as stored:
-        try:
-            with io.BufferedReader(_decompressor(kind, stored), 16 * HEAD) as stream:
-                if inner := container(stream.peek(HEAD)[:HEAD]):
-                    inside = f" compressed with {kind}" if kind in COMPRESSIONS else ""
-                    raise ValueError(
-                        f"{file} is a {inner} file{inside}, not text: extract or convert it first"
-                    )
-                yield stream
-        except (OSError, EOFError, zlib.error, lzma.LZMAError, UnicodeError) as error:
-            raise ValueError(f"{file} is damaged or incomplete: {error}") from error
+    with (
+        opened or file.open("rb") as stored,
+        naming_damage(file),
+        io.BufferedReader(_decompressor(kind, stored), 16 * HEAD) as stream,
+    ):
+        if inner := container(stream.peek(HEAD)[:HEAD]):
+            inside = f" compressed with {kind}" if kind in COMPRESSIONS else ""
+            raise ValueError(
+                f"{file} is a {inner} file{inside}, not text: extract or convert it first"
+            )
+        yield stream
+
+
+@contextlib.contextmanager
+def naming_damage(file: Path) -> Iterator[None]:
+    """Turns an error of reading, decompressing or decoding into a `ValueError` about the file."""
+    try:
+        yield
+    except (OSError, EOFError, zlib.error, lzma.LZMAError, UnicodeError) as error:
+        raise ValueError(f"{file} is damaged or incomplete: {error}") from error
 
 
 @contextlib.contextmanager

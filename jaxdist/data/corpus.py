@@ -1,14 +1,16 @@
-"""A text corpus as bytes: plain text, JSON Lines or Parquet, possibly compressed."""
+"""A text corpus as bytes or documents: plain text, JSON Lines or Parquet, possibly compressed."""
 
 import codecs
+import dataclasses
 import io
+import itertools
 import json
 import logging
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
@@ -19,9 +21,11 @@ from jaxdist.data.containers import (
     container,
     decompressed,
     head_of,
+    naming_damage,
     wide_encoding,
 )
 from jaxdist.data.sources import Dataset, TokenSource
+from jaxdist.data.token_shards import find_files, held_out_among, without
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +40,16 @@ _BLOCK = 2**20
 _RECORD = re.compile(r'\s*\{\s*"(?:[^"\\\n]|\\.)*"\s*:')
 _ARRAY = re.compile(r'\s*\[\s*(\{\s*"|"(?:[^"\\\n]|\\.)*"\s*,\s*")')
 _AS_BYTES = "format='raw' trains on the file's bytes"
+_AS_TEXT = "format='raw' reads the file as plain text"
+_COMPRESSED = r"(\.(gz|bz2|xz|zst|zstd))?"
+_TEXT_NAME = re.compile(rf"(?i)(?!readme\.).*\.(txt|text|md|jsonl?|ndjson|parquet){_COMPRESSED}")
+_TABLE_NAME = re.compile(rf"(?i).*\.[ct]sv{_COMPRESSED}")
+_NOT_TEXT = re.compile("[\0\ud800-\udfff]")  # invalid bytes are decoded to surrogates
+
+_Records = Iterator[list[str]]
+_Choice = Callable[
+    [Collection[str]], dict[str, str]
+]  # the fields to read, by option, of those there
 
 
 def text(
@@ -103,21 +117,18 @@ def text(
 def read_text(file: Path, field: str) -> np.ndarray:
     """The text in a file, uint8 `[N]`. A large plain file is memory-mapped instead of read."""
     kind = container(head_of(file))
+    choose = lambda _: {"field": field}
+    separated = lambda records: (each.encode() + SEPARATOR for (each,) in records)
     if kind == "Parquet":
-        return _joined(file, _parquet_documents(file, field))
+        with file.open("rb") as stored:
+            return _joined(file, separated(_parquet_records(file, stored, choose)))
     with decompressed(file) as stream:
         head = stream.peek(HEAD)[:HEAD]
         wide = wide_encoding(head)
-        start = head.decode(wide or "utf-8-sig", "ignore")
-        if _ARRAY.match(start):
-            raise ValueError(
-                f"{file} is a JSON array: convert it to JSON Lines, one object per line "
-                f"({_AS_BYTES})"
-            )
-        if _is_json_lines(start):
+        if _is_json_lines(file, head, _AS_BYTES):
             lines = io.TextIOWrapper(stream, wide or "utf-8-sig", errors="surrogateescape")
             with lines:
-                return _joined(file, _json_documents(file, lines, field))
+                return _joined(file, separated(_json_records(file, lines, choose, _AS_BYTES)))
         if wide:
             decoded = codecs.iterdecode(iter(lambda: stream.read(_BLOCK), b""), wide)
             return _joined(file, (piece.encode() for piece in decoded))
@@ -129,8 +140,152 @@ def read_text(file: Path, field: str) -> np.ndarray:
         return _joined(file, iter(lambda: stream.read(_BLOCK), b""))[mark:]
 
 
-def _is_json_lines(start: str) -> bool:
+class Document(NamedTuple):
+    """A text in consecutive blocks, which must be consumed before the next document is read."""
+
+    blocks: Iterable[str]
+    prompt: str | None = None
+
+
+@dataclasses.dataclass(frozen=True)
+class Reading:
+    """How files are divided into documents and tokenised: the options of `tokenized`."""
+
+    field: str | None = None
+    prompt_field: str = "prompt"
+    completion_field: str = "completion"
+    documents: str = "file"
+    special_tokens: str = "parse"
+    format: str = "auto"
+
+    def __post_init__(self) -> None:
+        check_choice("documents", self.documents, ("file", "paragraph", "line"))
+        check_choice("special_tokens", self.special_tokens, ("parse", "text"))
+        check_choice("format", self.format, ("auto", "raw"))
+        if self.field is not None and self._names_prompts:
+            raise ValueError("give either field, or prompt_field and completion_field")
+        if self.prompt_field == self.completion_field:
+            raise ValueError(f"prompt_field and completion_field are both {self.prompt_field!r}")
+
+    @property
+    def _names_prompts(self) -> bool:
+        return (self.prompt_field, self.completion_field) != ("prompt", "completion")
+
+    def fields(self, present: Collection[str]) -> dict[str, str]:
+        """The keys to read, by option, from a file whose first record has the keys `present`."""
+        pair = {"prompt_field": self.prompt_field, "completion_field": self.completion_field}
+        found = sum(field in present for field in pair.values())
+        paired = self._names_prompts or found == 2 or (found and "text" not in present)
+        return pair if paired and self.field is None else {"field": self.field or "text"}
+
+
+def find_texts(name: str, path: str, held_out: Sequence[Path] | None = None) -> list[Path]:
+    """The text files of a path: one file, a glob pattern, or a folder with its subfolders.
+
+    Args:
+        name: of the argument, for errors.
+        path: its value, local or a `gs://` address.
+        held_out: for training data, the test files, which are left out.
+
+    Raises:
+        ValueError: if there is no such file.
+    """
+    files, is_folder = find_files(name, path)
+    if is_folder:
+        skipped = [file.name for file in files if not _TEXT_NAME.fullmatch(file.name)]
+        if any(each.startswith("tokenized-0") for each in skipped):
+            raise ValueError(
+                f"{name}={path!r} holds token shards, but is not the complete output of jaxdist "
+                f"tokenize: give that output's own folder, or repeat the interrupted command"
+            )
+        files = [file for file in files if _TEXT_NAME.fullmatch(file.name)]
+        if files and skipped:
+            log.warning(
+                "Skipped %d files of %s, which a pattern can select: %s",
+                *(len(skipped), path, ", ".join(skipped[:5]) + ", ..." * (len(skipped) > 5)),
+            )
+    if not files:
+        raise ValueError(
+            f"{name}={path!r} is not a file, a folder with .txt, .md, .jsonl or .parquet files, or "
+            f"a pattern that matches files"
+        )
+    files = without(files, held_out or [])
+    if marked := held_out_among(files):
+        log.warning("%s=%r includes %s, whose name suggests held-out data", name, path, marked[0])
+    return files
+
+
+def read_documents(file: Path, stored: io.BufferedReader, reading: Reading) -> Iterator[Document]:
+    """The documents of a file that are not blank, read as they are needed.
+
+    Line ends in plain text become line feeds, and a byte-order mark is dropped.
+
+    Args:
+        file: plain text, JSON Lines or Parquet.
+        stored: the file, opened in binary mode.
+        reading: the options.
+
+    Raises:
+        ValueError: if the file is damaged, in another format, or lacks a field.
+    """
+
+    def documents(records: _Records) -> Iterator[Document]:
+        for *prompt, body in records:
+            if body.strip() or any(prompt):
+                yield Document([body], *prompt)
+
+    detect = reading.format == "auto"
+    if detect and container(head_of(file)) == "Parquet":
+        yield from documents(_parquet_records(file, stored, reading.fields))
+        return
+    with decompressed(file, stored) as stream:
+        head = stream.peek(HEAD)[:HEAD]
+        codec = wide_encoding(head) or "utf-8-sig"
+        with io.TextIOWrapper(stream, codec, errors="surrogateescape") as lines:
+            if detect and _is_json_lines(file, head, _AS_TEXT):
+                yield from documents(_json_records(file, lines, reading.fields, _AS_TEXT))
+            elif detect and _TABLE_NAME.fullmatch(file.name):
+                raise ValueError(
+                    f"{file} is a table: convert it to JSON Lines or Parquet ({_AS_TEXT})"
+                )
+            else:
+                yield from _plain_documents(file, lines, reading.documents)
+
+
+def _plain_documents(file: Path, lines: io.TextIOWrapper, unit: str) -> Iterator[Document]:
+    def checked(blocks: Iterable[str]) -> Iterator[str]:
+        line = 1
+        with naming_damage(file):  # a document's blocks are read outside `decompressed`
+            for block in blocks:
+                if bad := _NOT_TEXT.search(block):
+                    line += block.count("\n", 0, bad.start())
+                    raise ValueError(
+                        f"{file}:{line} is not UTF-8 text: save it as UTF-8, or read token ids "
+                        f"with the data set `tokens`"
+                    )
+                line += block.count("\n")
+                yield block
+
+    if unit == "file":
+        blocks, start = checked(iter(lambda: lines.read(_BLOCK), "")), []
+        for block in blocks:
+            start.append(block)
+            if not block.isspace():
+                yield Document(itertools.chain(start, blocks))
+        return
+    for blank, group in itertools.groupby(checked(lines), str.isspace):
+        if not blank:
+            for each in group if unit == "line" else ["".join(group)]:
+                yield Document([each.removesuffix("\n")])
+
+
+def _is_json_lines(file: Path, head: bytes, raw: str) -> bool:
     """Whether a text starts with a JSON object, or half of its first lines do."""
+    start = head.decode(wide_encoding(head) or "utf-8-sig", "ignore")
+    if _ARRAY.match(start):
+        raise ValueError(
+            f"{file} is a JSON array: convert it to JSON Lines, one object per line ({raw})"
+        )
     lines = [line for line in start.splitlines() if line.strip()]
     records = sum(bool(_RECORD.match(line)) for line in lines)
     return bool(_RECORD.match(start)) or 2 * records >= len(lines) > 0
@@ -158,7 +313,8 @@ def _joined(file: Path, pieces: Iterator[bytes]) -> np.ndarray:
     return np.frombuffer(whole, np.uint8)
 
 
-def _json_documents(file: Path, lines: io.TextIOWrapper, field: str) -> Iterator[bytes]:
+def _json_records(file: Path, lines: io.TextIOWrapper, choose: _Choice, raw: str) -> _Records:
+    fields = None
     for number, line in enumerate(iter(lambda: lines.readline(MAX_DECODED), ""), 1):
         if not (line := line.lstrip("\ufeff").strip()):
             continue
@@ -167,44 +323,48 @@ def _json_documents(file: Path, lines: io.TextIOWrapper, field: str) -> Iterator
         except (ValueError, RecursionError) as error:
             raise ValueError(
                 f"{file}:{number} is {line[:60]!r}: JSON Lines needs one complete object per line "
-                f"({getattr(error, 'msg', error)}; {_AS_BYTES})"
+                f"({getattr(error, 'msg', error)}; {raw})"
             ) from None
-        if not isinstance(record, dict) or field not in record:
-            found = f"the keys {[*record][:12]}" if isinstance(record, dict) else "no object"
-            raise ValueError(
-                f"{file}:{number} has {found}: field={field!r} must name the key of the text "
-                f"({_AS_BYTES})"
-            )
-        yield _document(f"{file}:{number}", field, record[field])
+        keys = record if isinstance(record, dict) else {}
+        fields = fields or choose(keys)
+        for option, field in fields.items():
+            if field not in keys:
+                found = f"the keys {[*keys][:12]}" if keys is record else "no object"
+                raise ValueError(
+                    f"{file}:{number} has {found}: {option}={field!r} must name the key of the "
+                    f"text ({raw})"
+                )
+        yield [_string(f"{file}:{number}", field, record[field]) for field in fields.values()]
 
 
-def _parquet_documents(file: Path, field: str) -> Iterator[bytes]:
+def _parquet_records(file: Path, stream: io.BufferedReader, choose: _Choice) -> _Records:
     import pyarrow
     import pyarrow.parquet
 
-    with file.open("rb") as stream:
-        try:
-            table = pyarrow.parquet.ParquetFile(stream)
-            if field not in (names := table.schema_arrow.names):
+    try:
+        table = pyarrow.parquet.ParquetFile(stream, buffer_size=_BLOCK, pre_buffer=False)
+        fields = choose(names := table.schema_arrow.names)
+        for option, field in fields.items():
+            if field not in names:
                 raise ValueError(
-                    f"{file} has the columns {names[:12]}: field={field!r} must name the column of "
-                    f"the text"
+                    f"{file} has the columns {names[:12]}: {option}={field!r} must name the column "
+                    f"of the text"
                 )
-            batches = table.iter_batches(1024, columns=[field], use_threads=False)
-            values = (value for batch in batches for value in batch.column(0).to_pylist())
-            for number, value in enumerate(values, 1):
-                yield _document(f"{file}, row {number}", field, value)
-        except (pyarrow.ArrowException, OSError) as error:
-            raise ValueError(f"{file} cannot be read as Parquet: {error}") from error
+        batches = table.iter_batches(1024, columns=[*fields.values()], use_threads=False)
+        for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
+            yield [_string(f"{file}, row {number}", field, row[field]) for field in fields.values()]
+    except (pyarrow.ArrowException, OSError) as error:
+        raise ValueError(f"{file} cannot be read as Parquet: {error}") from error
 
 
-def _document(where: str, field: str, value: Any) -> bytes:
+def _string(where: str, field: str, value: Any) -> str:
     if not isinstance(value, str):
         raise ValueError(f"{where}: {field!r} is {value!r:.60}, expected a string")
     try:
-        return value.encode() + SEPARATOR
+        value.encode()
     except UnicodeEncodeError as error:
         raise ValueError(
             f"{where}: {field!r} is not valid Unicode at character {error.start + 1}; save the "
             f"file as UTF-8"
         ) from None
+    return value

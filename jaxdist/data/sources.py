@@ -36,6 +36,7 @@ class Dataset:
         target_mean: mean of each regression target in training, where the targets are in their
             own units and the task should standardise them; otherwise ().
         target_std: their standard deviation; () as well.
+        end_token: the id that ends each document in a sequence of tokens; None if there is none.
 
     Raises:
         ValueError: if images in memory have labels above the classes, or the test examples have
@@ -55,6 +56,7 @@ class Dataset:
     feature_names: tuple[str, ...] = ()
     target_mean: tuple[float, ...] = ()
     target_std: tuple[float, ...] = ()
+    end_token: int | None = None
 
     def __post_init__(self):
         if self.heads and (total := sum(dict(self.heads).values())) != self.num_classes:

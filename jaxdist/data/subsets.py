@@ -9,6 +9,7 @@ import numpy as np
 
 from jaxdist.checks import check_fraction, check_integer
 from jaxdist.data.interfaces import Source
+from jaxdist.data.mixture import Mixture
 from jaxdist.data.sampler import UniformSampler
 from jaxdist.data.sources import TokenSource
 from jaxdist.data.tokens import TokenStream
@@ -80,7 +81,7 @@ def hold_out(source: Source, fraction: float) -> tuple[Subset, Subset]:
 
     The validation examples are a fixed random sample. Of windows into a text or a stream of tokens
     they are the end instead, without overlap. Training windows that share a token with them are
-    dropped.
+    dropped. A `Mixture` takes them from its main source only.
 
     Args:
         source: the examples.
@@ -96,6 +97,10 @@ def hold_out(source: Source, fraction: float) -> tuple[Subset, Subset]:
     """
     check_fraction("validation", fraction, "(0, 1)")
     size = len(source)
+    if isinstance(source, Mixture):
+        rest, part = hold_out(source.main, fraction)
+        others = np.arange(len(source.main), size)
+        return Subset(source, np.concatenate([rest.indices, others])), Subset(source, part.indices)
     cut = size - round(fraction * size)
     if (windows := _windows(source)) is None:
         held, kept = np.split(_generator(_VALIDATION).permutation(size), [size - cut])

@@ -7,6 +7,7 @@ import glob
 import io
 import logging
 import math
+import os
 import re
 import struct
 import tokenize
@@ -35,6 +36,7 @@ _PROBE = 2**12  # values from which the width of raw ids is inferred
 _AS_RAW = "format='raw' reads it as ids of `dtype` regardless"
 _NPY_HEADER = 2**14  # more than NumPy accepts
 _REQUESTS = 32  # to a bucket at a time
+_HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|test|dev|eval)(?![a-z])", re.IGNORECASE)
 
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
@@ -113,6 +115,34 @@ def find_shards(name: str, path: str) -> list[Path]:
             f"pattern that matches files"
         )
     return sorted(files, key=_natural_order)
+
+
+def find_files(name: str, path: str) -> tuple[list[Path], bool]:
+    """The files of any kind at a path, ordered as by `find_shards`, and whether it is a folder.
+
+    A folder gives all the files below it that are not hidden.
+    """
+    if storage.is_remote(path):
+        is_folder = not (glob.has_magic(path) or storage.is_file(storage.path(name, path)))
+        files = _in_bucket(name, f"{path.rstrip('/')}/**" if is_folder else path)
+    else:
+        is_folder = (place := storage.path(name, path)).is_dir()
+        files = _on_disk(name, f"{glob.escape(str(place))}/**/*" if is_folder else path)
+    return sorted(files, key=_natural_order), is_folder
+
+
+def without(files: Sequence[Path], others: Sequence[Path]) -> list[Path]:
+    """The files that are not among `others`, under any name; all of them if none would be left."""
+    identity = lambda file: file if storage.is_remote(file) else file.resolve()
+    excluded = set(map(identity, others))
+    return [file for file in files if identity(file) not in excluded] or [*files]
+
+
+def held_out_among(files: Sequence[Path]) -> list[Path]:
+    """The files whose names mark them as validation or test data, unless all of them do."""
+    root = os.path.commonpath([os.path.abspath(file) for file in files])
+    marked = [file for file in files if _HELD_OUT.search(os.path.relpath(file, root))]
+    return marked if len(marked) < len(files) else []
 
 
 def _on_disk(name: str, path: str) -> set[Path]:

@@ -3,7 +3,6 @@
 import bisect
 import itertools
 import os
-import re
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,11 +13,18 @@ import numpy as np
 from jaxdist import storage
 from jaxdist.checks import check_choice, check_fraction, check_integer, check_least
 from jaxdist.data.sources import Dataset
-from jaxdist.data.token_shards import Shard, find_shards, for_each, open_shard, raw_shard
+from jaxdist.data.token_shards import (
+    Shard,
+    find_shards,
+    for_each,
+    held_out_among,
+    open_shard,
+    raw_shard,
+    without,
+)
 
 _CHECKED = 2**22  # ids of each part that are checked at the start
 _CHECKED_PER_SHARD = 2**12  # at least
-_HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|test|dev|eval)(?![a-z])", re.IGNORECASE)
 
 
 def tokens(
@@ -92,8 +98,7 @@ def tokens(
     else:
         test_path = os.fspath(test_path)
         test_files = find_shards("test_path", test_path)
-        held_out = {_identity(file) for file in test_files}
-        files = [file for file in files if _identity(file) not in held_out] or files
+        files = without(files, test_files)
         _check_one_split(path, files)
         train, test, test_option = source(files), source(test_files), f"{test_path=}"
     for option, part in ((f"{path=}", train), (test_option, test)):
@@ -105,16 +110,9 @@ def tokens(
     return Dataset(train, test, (length,), vocabulary, bytes_per_token=bytes_per_token)
 
 
-def _identity(file: Path) -> Path:
-    """The same for all paths that lead to one file."""
-    return file if storage.is_remote(file) else file.resolve()
-
-
 def _check_one_split(path: str, files: list[Path]) -> None:
     """Refuses a folder or pattern that mixes training shards with validation or test shards."""
-    root = os.path.commonpath([os.path.abspath(file) for file in files])
-    marked = [file for file in files if _HELD_OUT.search(os.path.relpath(file, root))]
-    if 0 < len(marked) < len(files):
+    if marked := held_out_among(files):
         raise ValueError(
             f"path={path!r} includes {marked[0]}, whose name marks it as held-out data: give it as "
             f"test_path, or select the training shards with a pattern such as '*train*.bin'"
@@ -132,7 +130,12 @@ class TokenStream:
         start: the first token of the part.
         stop: the token after its last; None for the end of the last shard.
         vocabulary: reading an id that is not below it raises `ValueError`.
+
+    Attributes:
+        digest: a hash of all the shards' ids, if one was recorded when they were written.
     """
+
+    digest = ""
 
     def __init__(
         self,
@@ -151,24 +154,32 @@ class TokenStream:
         return max(self.stop - self.start - 1, 0) // self.length
 
     def __getitem__(self, indices: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        spans, places = defaultdict(list), defaultdict(list)  # by shard
-        for row, index in enumerate(np.asarray(indices).tolist()):
+        windows = []
+        for index in np.asarray(indices).tolist():
             if not 0 <= index < len(self):
                 raise IndexError(f"sequence {index} is out of range for {len(self)} sequences")
-            at = first = self.start + self.length * index
-            end = first + self.length + 1
+            first = self.start + self.length * index
+            windows.append((first, first + self.length + 1))
+        rows = self.rows(windows)
+        return rows[:, :-1], rows[:, 1:]
+
+    def rows(self, windows: Sequence[Sequence[int]], padding: int = 0) -> np.ndarray:
+        """The ids of each window (start, stop) of the stream, padded to int32 `[B, T + 1]`."""
+        spans, places = defaultdict(list), defaultdict(list)  # by shard
+        for row, (first, end) in enumerate(windows):
+            at = first
             while at < end:
                 which = bisect.bisect_right(self._firsts, at) - 1
                 base, until = self._firsts[which], min(end, self._firsts[which + 1])
                 spans[which].append((at - base, until - base))
                 places[which].append((row, slice(at - first, until - first)))
                 at = until
-        rows = np.empty((len(indices), self.length + 1), np.int32)
+        rows = np.full((len(windows), self.length + 1), padding, np.int32)
         read = lambda which: self._read(self.shards[which], spans[which])
         for which, pieces in zip(spans, for_each(read, [*spans], self.shards[0].file), strict=True):
             for place, ids in zip(places[which], pieces, strict=True):
                 rows[place] = ids
-        return rows[:, :-1], rows[:, 1:]
+        return rows
 
     def check_sample(self) -> None:
         """Checks the ids of a bounded sample of each shard, which is all of a small corpus.

@@ -2,6 +2,7 @@
 
 The record is JSON. "fields" holds every field of the `Dataset` but its sources. "train" and "test"
 each hold the source's size, the shapes of an example, and hashes of a sample and of the labels.
+Tokenised text also has a hash of all its tokens.
 """
 
 import dataclasses
@@ -14,6 +15,8 @@ import jax
 import numpy as np
 
 from jaxdist.data import ArraySource, Dataset, SlowSource, Source, TreeSource
+from jaxdist.data.mixture import Mixture
+from jaxdist.data.tokens import TokenStream
 
 SAMPLE = 32
 """Evenly spaced examples that are hashed of a source that may read files."""
@@ -132,7 +135,7 @@ def interchangeable(before: Record, now: Record) -> bool:
     meaning = "input_shape", "num_classes", "heads", "scale", "class_names", "feature_names"
     outline = lambda of: (
         [(of[split]["size"], of[split]["example"]) for split in SPLITS],
-        [of["fields"].get(name) for name in meaning],
+        [of["fields"].get(name) for name in (*meaning, "end_token")],
     )
     return outline(before) == outline(now)
 
@@ -156,6 +159,8 @@ def _of_source(source: Source, sampled: int | None) -> dict[str, Any]:
         sampled = sampled or max(SAMPLE, in_memory * SAMPLE_BYTES // max(each, 1))
         indices = _spaced(len(source), sampled)
         recorded |= {"sampled": len(indices), "sample": _hash(jax.tree.leaves(source[indices]))}
+    if isinstance(source, TokenStream | Mixture) and source.digest:
+        recorded["digest"] = source.digest
     is_computed = hasattr(type(source), "labels")  # a property may read every example
     if not is_computed and isinstance(labels := getattr(source, "labels", None), np.ndarray):
         recorded["labels"] = _hash([labels])
