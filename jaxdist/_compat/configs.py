@@ -41,6 +41,12 @@ def replacement(name: str) -> table.Recipe | None:
     return recipe
 
 
+def candidates(pattern: str, recipes: Collection[str]) -> list[str]:
+    """The recipes that a pattern may match: later ones only if it matched nothing in a release."""
+    released = [name for name in recipes if name not in table.LATER_RECIPES]
+    return released if fnmatch.filter([*released, *table.CONFIGS], pattern) else [*recipes]
+
+
 def matches(pattern: str, recipes: Collection[str], workdir: Path | None) -> list[str]:
     """The configurations that a sweep's pattern stands for, old names among them or not.
 

@@ -79,11 +79,14 @@ def _expand(patterns: Sequence[str], workdir: Path | None = None, old: bool = Tr
         old_flags.repeated(f"configs: {twice[0]!r}", patterns.count(twice[0]))
     names = recipes.available()
     patterns = [old_configs.of_path(pattern, names) for pattern in patterns]
-    matches = [
-        (old_configs.matches(each, names, workdir) if old else fnmatch.filter(names, each))
-        or [each]
-        for each in patterns
-    ]
+
+    def matching(pattern: str) -> list[str]:
+        among = old_configs.candidates(pattern, names)
+        if old:
+            return old_configs.matches(pattern, among, workdir)
+        return fnmatch.filter(among, pattern)
+
+    matches = [matching(pattern) or [pattern] for pattern in patterns]
     for (first, *_), pattern in zip(matches, patterns, strict=True):
         if first == pattern and set("*?[") & {*pattern} and not Path(pattern).exists():
             raise ValueError(f"configs: {pattern!r} matches no configuration; --list shows them")

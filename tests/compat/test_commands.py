@@ -106,6 +106,11 @@ def test_a_pattern_matches_what_it_did_in_a_release(tmp_path, pattern, folder, v
     assert sweep._expand([pattern], tmp_path) == fnmatch.filter(snapshot.configs(version), pattern)
 
 
+def test_later_recipes_match_only_patterns_that_matched_nothing_before():
+    assert sweep._expand(["*"]) == fnmatch.filter(snapshot.configs("0.2.0"), "*")
+    assert {"cifar10_pod", "gpt2_pod"} <= {*sweep._expand(["*_pod"])}
+
+
 def test_a_pattern_with_a_rule_matches_recipes_only(trained, tmp_path):
     sweep.main(["--configs", "digits_*", "--rule", "sgp", "--workdir", str(tmp_path)])
     assert list(trained) == ["digits_mgrawa,rule=sgp/seed_0"]
