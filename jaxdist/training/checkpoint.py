@@ -217,10 +217,14 @@ class Checkpoints:
 
     def _make_manager(self, barrier):
         ocp = _orbax()
+        complete = (self._directory / str(step) for step in steps_in(self._directory))
+        unmarked = not all(storage.is_file(folder / COMMITTED) for folder in complete)
         options = ocp.CheckpointManagerOptions(
             preservation_policy=self._retention,
             create=not storage.is_remote(self._directory),  # gcsfs would create a missing bucket
-            atomicity_options=ocp.options.AtomicityOptions(ocp.options.AtomicityMode.COMMIT_FILE),
+            atomicity_options=ocp.options.AtomicityOptions(
+                ocp.options.AtomicityMode.COMMIT_FILE, allow_legacy_atomic_rename=unmarked
+            ),
             async_options=ocp.AsyncOptions(barrier_sync_fn=barrier),
         )
         return ocp.CheckpointManager(self._directory, options=options)
@@ -309,7 +313,8 @@ def warn_of_changed_defaults(run: Run, checkpoint: Path) -> None:
 def steps_in(directory: str | Path) -> list[int]:
     """The steps of the complete checkpoints in a directory, which need not exist; ascending.
 
-    A checkpoint is complete once it holds the file `COMMITTED`.
+    A checkpoint is complete once it holds the file `COMMITTED`. One of format 1 or 2 needs no such
+    file, since its folder got its name only when it was complete.
     """
     folders = _folders(storage.located(directory))
     return sorted(int(name) for name, complete in folders.items() if complete)
@@ -320,7 +325,11 @@ def _folders(directory: storage.Location) -> dict[str, bool]:
     if storage.is_remote(directory):
         files = set(storage.files(directory))
         names = {file.partition("/")[0] for file in files if "/" in file}
-        return {name: f"{name}/{COMMITTED}" in files for name in names if name.isdecimal()}
+        return {
+            name: f"{name}/{COMMITTED}" in files or _was_renamed(directory / name)
+            for name in names
+            if name.isdecimal()
+        }
     with contextlib.suppress(FileNotFoundError):
         folders = [each for each in directory.iterdir() if each.name.isdecimal()]
         return {folder.name: _is_committed(folder) for folder in folders}
@@ -332,8 +341,17 @@ def _is_committed(folder: Path) -> bool:
     try:
         (folder / COMMITTED).stat()
     except (FileNotFoundError, NotADirectoryError):
-        return False
+        return _was_renamed(folder)
     return True
+
+
+def _was_renamed(folder: storage.Location) -> bool:
+    """Whether its note is of format 1 or 2, whose saves ended by renaming the folder."""
+    try:
+        note = json.loads(storage.read(folder / "note" / "metadata"))
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return False
+    return isinstance(note, dict) and "checksum" in note and formats.KEY not in note
 
 
 def _remove_incomplete(directory: storage.Location) -> None:
