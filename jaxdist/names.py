@@ -17,7 +17,7 @@ EXTRAS = {
         *("pyarrow", "rich", "sklearn", "tensorflow_datasets", "threadpoolctl", "tyro"),
     ),
     "export": ("safetensors",),
-    "hub": ("huggingface_hub",),
+    "hub": ("huggingface_hub", "tokenizers"),
     "tensorboard": ("tensorboardX",),
     "wandb": ("wandb",),
 }
