@@ -26,12 +26,16 @@ from jaxdist.training.progress import Show
 from jaxdist.training.run import Run
 from jaxdist.training.state import abstract
 from jaxdist.training.stopwatch import Stopwatch
+from jaxdist.training.throughput import throughput
 from jaxdist.training.tracker import WandbWriter
 
 log = logging.getLogger(__name__)
 
 WINDOW = 32
 """Steps whose losses are looked over at once, for their mean and one that is not finite."""
+
+TIMES = ("seconds", "train_seconds", "steps_per_second", "input_wait", "tokens_per_second", "mfu")
+"""The metrics that depend on the wall clock, and so differ between two runs that are the same."""
 
 HORIZON = 1024
 """Steps, at least, in which kinds of syncs are distinguished."""
@@ -86,6 +90,7 @@ class RunLog:
             self._writers += tracked
         self._evaluated = last.get("step") == step and run.task.headline.test in last
         self._rate = None if run.schedule is None else rates.on_host(run.schedule)
+        self._throughput = throughput(run)
         self.suspect = False
         before = lambda name: max(last.get(name, 0.0), note.get(name, 0.0))
         self._began = time.monotonic() - before("seconds")
@@ -258,14 +263,15 @@ class RunLog:
         return train.report() if isinstance(train, SlowSource) else {}
 
     def _rates(self, done: int) -> dict[str, float | None]:
-        """Steps per second of training since the last line, and what one waited for its batch."""
-        if self._mark is None or done <= self._mark[0]:
-            return {"steps_per_second": None, "input_wait": None}
-        before, seconds, waited = self._mark
-        steps, seconds = done - before, self._watch.seconds - seconds
-        rate = round(steps / max(seconds, 1e-9), 3)
-        wait = round((self._waited() - waited) / steps, 6)
-        return {"steps_per_second": rate, "input_wait": wait}
+        """The speed of training since the last line, and what one step waited for its batch."""
+        rate = wait = None
+        if self._mark is not None and done > self._mark[0]:
+            before, seconds, waited = self._mark
+            steps, seconds = done - before, self._watch.seconds - seconds
+            rate = steps / max(seconds, 1e-9)
+            wait = round((self._waited() - waited) / steps, 6)
+        tokens = {} if self._throughput is None else self._throughput.metrics(rate)
+        return {"steps_per_second": rate and round(rate, 3), "input_wait": wait, **tokens}
 
 
 def programs(run: Run) -> dict[str, jax.stages.Lowered]:

@@ -98,8 +98,11 @@ def _lines(title: str, steps: int) -> Show:
 
 def _brief(line: Mapping[str, Any]) -> str:
     rate, epsilon = line["steps_per_second"], line.get("epsilon")
+    tokens, mfu = line.get("tokens_per_second"), line.get("mfu")
     return (
         f"loss {np.mean(line['loss']):.3g}, consensus {line['consensus_distance']:.3g}"
         + ("" if rate is None else f", {rate:.3g} steps/s")
+        + ("" if tokens is None else f", {tokens:,.0f} tokens/s")
+        + ("" if mfu is None else f", MFU {mfu:.1%}")
         + ("" if epsilon is None else f", epsilon {epsilon:.4g} at delta {line['delta']:g}")
     )

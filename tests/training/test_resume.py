@@ -15,12 +15,11 @@ import pytest
 from jaxdist.flatness import sam_value_and_grad
 from jaxdist.training import train
 from jaxdist.training.checkpoint import steps_in
+from jaxdist.training.log import TIMES
 from jaxdist.training.ways import Rounds
 from tests.processes import kill_when_stuck
 from tests.training.tiny_runs import CROP, norm_net, saved, tiny_run
 from tests.training.ways import linear_run
-
-TIMES = ("seconds", "train_seconds", "steps_per_second", "input_wait")
 
 
 def full_run(**options):
