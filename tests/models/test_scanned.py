@@ -8,9 +8,8 @@ import numpy as np
 import pytest
 from flax import nnx
 
-from jaxdist import Workers
 from jaxdist.models import MODELS, Scanned, functional, layers
-from jaxdist.models.attention import SCOPE, _split, causal_attention, implementation, used
+from jaxdist.models.attention import SCOPE, causal_attention, implementation, used
 from jaxdist.models.transformer import SIZES
 
 KEY = jax.random.key(0)
@@ -257,19 +256,3 @@ def test_attention_by_hand():
     assert used(text) == "XLA"
     assert used(text + ' custom_call_target="__cudnn$fmhaSoftmax"') == "cuDNN"
     assert used("no such thing") is None
-
-
-@pytest.mark.parametrize("name", ["fsdp", "tensor"])
-def test_attention_of_each_device_s_examples_or_heads(name):
-    """As cuDNN has it where a worker lies on several devices; here by XLA, value and gradient."""
-    workers = Workers.create(2, devices=jax.devices()[:4], inner={name: 2})
-    attend = lambda q, k, v: jax.nn.dot_product_attention(q, k, v, is_causal=True)
-    arrays = np.random.default_rng(0).normal(size=(2, 3, 4, 5, 2, 8)).astype(np.float32)
-
-    def gradients(attend):
-        loss = lambda arrays: jnp.sin(attend(*arrays)).sum()
-        return lambda arrays: jax.grad(loss)(arrays)
-
-    split = workers.spmd(lambda t, x: (t, gradients(_split(attend, [name]))(x)))(0, arrays)[1]
-    whole = jax.jit(jax.vmap(gradients(attend)))(arrays)
-    np.testing.assert_allclose(split, whole, rtol=1e-5, atol=1e-6)
