@@ -3,9 +3,11 @@
 from collections.abc import Callable
 
 from jaxdist.models.batch_norm import reestimate
+from jaxdist.models.bert import bert
 from jaxdist.models.functional import Model, functional
 from jaxdist.models.isqrt_cov import ISqrtCov
 from jaxdist.models.lenet import cnn, lenet5
+from jaxdist.models.llama import llama
 from jaxdist.models.mlp import mlp
 from jaxdist.models.precision import PRECISIONS
 from jaxdist.models.resnet import resnet18, resnet20, resnet50
@@ -30,6 +32,8 @@ MODELS: dict[str, Callable[..., Model]] = {
         unet,
         tsm,
         transformer,
+        llama,
+        bert,
     )
 }
 

@@ -1,22 +1,21 @@
 """A decoder-only Transformer, from a tiny one to the largest GPT-2."""
 
-import functools
 import math
 from typing import Literal
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 from flax import nnx
 
 from jaxdist import checks
-from jaxdist.models import layers
+from jaxdist.models import layers, stack
 from jaxdist.models.attention import causal_attention
 from jaxdist.models.functional import Model, functional
-from jaxdist.models.scanned import Scanned, rematerialized
+from jaxdist.models.stack import DEVIATION
 
 Positions = Literal["learned", "rotary"]
 Size = Literal["tiny", "124M", "355M", "774M", "1.3B", "1.5B"]
-DEVIATION = 0.02
 
 SIZES: dict[str, tuple[int, int, int]] = {
     "tiny": (128, 4, 4),
@@ -30,11 +29,12 @@ SIZES: dict[str, tuple[int, int, int]] = {
 124M, 355M, 774M and 1.5B are GPT-2's own sizes."""
 
 
-def rotate(x: jax.Array) -> jax.Array:
+def rotate(x: jax.Array, frequency: np.ndarray | None = None) -> jax.Array:
     """Rotary positions: turns the pairs (x_i, x_{i + D/2}) by the angle t / 10000^(2 i / D).
 
     Args:
         x: queries or keys [B, T, heads, D], D even.
+        frequency: the angle per position of each pair, [D / 2], in place of 10000^(-2 i / D).
 
     Returns:
         The same shape.
@@ -43,43 +43,41 @@ def rotate(x: jax.Array) -> jax.Array:
     RECONSTRUCTED.
     """
     length, size = x.shape[1], x.shape[3]
-    frequency = 10000.0 ** (-jnp.arange(0, size, 2) / size)
-    angle = jnp.outer(jnp.arange(length), frequency)[None, :, None, :]
+    turn = 10000.0 ** (-jnp.arange(0, size, 2) / size) if frequency is None else frequency
+    angle = jnp.outer(jnp.arange(length), turn)[None, :, None, :]
     cos, sin = jnp.cos(angle), jnp.sin(angle)
     a, b = jnp.split(x, 2, axis=-1)
     return jnp.concatenate([a * cos - b * sin, a * sin + b * cos], axis=-1).astype(x.dtype)
 
 
-class Block(nnx.Module):
+class Block(stack.Block):
     """x + attention(norm(x)), then x + mlp(norm(x))."""
 
     def __init__(
-        self, width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs, by_head=True
+        self, width, heads, mlp_width, dropout, rotary, residual_deviation, rngs, by_head, epsilon
     ):
         self.heads = heads
         self.by_head = by_head
         self.rotary = rotary
-        self.norm1 = nnx.LayerNorm(width, epsilon=1e-5, rngs=rngs)
+        self.norm1 = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
         qkv = layers.dense(width, 3 * width, rngs, deviation=DEVIATION)
         if by_head:  # two names, so that weights of one layout are never loaded into the other
             self.qkv_by_head = qkv
         else:
             self.qkv = qkv
         self.out = layers.dense(width, width, rngs, deviation=residual_deviation)
-        self.norm2 = nnx.LayerNorm(width, epsilon=1e-5, rngs=rngs)
-        self.up = layers.dense(width, mlp_ratio * width, rngs, deviation=DEVIATION)
-        self.down = layers.dense(mlp_ratio * width, width, rngs, deviation=residual_deviation)
+        self.norm2 = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
+        self.up = layers.dense(width, mlp_width, rngs, deviation=DEVIATION)
+        self.down = layers.dense(mlp_width, width, rngs, deviation=residual_deviation)
         self.dropout = layers.dropout(dropout, rngs)
 
-    def __call__(self, x):
-        x = layers.split_examples(x)
+    def transform(self, x, mask):
         project = self.qkv_by_head if self.by_head else self.qkv
-        x = x + self.dropout(self.out(self.attend(project(self.norm1(x)))))
+        x = x + self.dropout(self.out(self.attend(project(self.norm1(x)), mask)))
         x = layers.split_examples(x)
-        x = x + self.dropout(self.down(jax.nn.gelu(self.up(self.norm2(x)))))
-        return layers.split_examples(x)
+        return x + self.dropout(self.down(jax.nn.gelu(self.up(self.norm2(x)))))
 
-    def attend(self, qkv):
+    def attend(self, qkv, segments):
         batch, length, _ = qkv.shape
         if self.by_head:
             q, k, v = jnp.unstack(qkv.reshape(batch, length, self.heads, 3, -1), axis=3)
@@ -87,10 +85,10 @@ class Block(nnx.Module):
             q, k, v = jnp.unstack(qkv.reshape(batch, length, 3, self.heads, -1), axis=2)
         if self.rotary:
             q, k = rotate(q), rotate(k)
-        return causal_attention(q, k, v).reshape(batch, length, -1)
+        return causal_attention(q, k, v, segments).reshape(batch, length, -1)
 
 
-class Transformer(layers.Chain):
+class Transformer(stack.Decoder):
     """Embedding, pre-norm blocks, LayerNorm, and a head that may be the embedding's transpose."""
 
     def __init__(
@@ -108,7 +106,12 @@ class Transformer(layers.Chain):
         scan,
         rngs,
         by_head=True,
+        mlp_width=None,
+        epsilon=1e-5,
+        end_token=None,
     ):
+        self.end_token = end_token
+        mlp_width = mlp_width or mlp_ratio * width
         rotary = positions == "rotary"
         residual_deviation = DEVIATION / math.sqrt(2 * depth)
         self.embed = layers.embedding(vocabulary, width, rngs, deviation=DEVIATION)
@@ -117,56 +120,20 @@ class Transformer(layers.Chain):
         )
         self.dropout = layers.dropout(dropout, rngs)
         block = lambda: Block(
-            width, heads, mlp_ratio, dropout, rotary, residual_deviation, rngs, by_head
+            width, heads, mlp_width, dropout, rotary, residual_deviation, rngs, by_head, epsilon
         )
-        self.remat = remat
-        self.blocks: nnx.Module = (
-            Scanned([block()] * depth, remat=remat)
-            if scan
-            else nnx.List([block() for _ in range(depth)])
-        )
-        self.norm = nnx.LayerNorm(width, epsilon=1e-5, rngs=rngs)
+        self.stack(block, depth, remat=remat, scan=scan)
+        self.norm = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
         self.head = (
             None if tied else layers.dense(width, vocabulary, rngs, deviation=DEVIATION, bias=False)
         )
 
-    @staticmethod
-    def tensor_axis(path):
-        """The axis along which a leaf is split over devices that have the same examples.
 
-        Of a block's two pairs of matrices the first has its columns on them, the second its rows,
-        so that activations are summed once behind each pair.
-
-        Reference: Shoeybi et al., Megatron-LM, 2019, section 3. RECONSTRUCTED.
-        """
-        columns = ("qkv_by_head/kernel", "up/kernel", "qkv_by_head/bias", "up/bias", "head/kernel")
-        rows = ("out/kernel", "down/kernel", "embed/embedding")
-        return -1 if path.endswith(columns) else -2 if path.endswith(rows) else None
-
-    def chain(self):
-        blocks = {"blocks": self.blocks}
-        if isinstance(self.blocks, nnx.List):
-            of = lambda block: functools.partial(rematerialized, block) if self.remat else block
-            blocks = {f"block_{i}": of(block) for i, block in enumerate(self.blocks)}
-        return {"embed": self.embedded} | blocks | {"head": self.logits}
-
-    def embedded(self, tokens):
-        x = layers.look_up(self.embed, tokens)
-        if self.positions is not None:
-            length, longest = tokens.shape[1], self.positions.num_embeddings
-            if length > longest:
-                checks.reject(
-                    "x.shape",
-                    tokens.shape,
-                    f"(B, T) with T at most {longest}, the number of learned positions",
-                )
-            x = x + layers.look_up(self.positions, jnp.arange(length))[None]
-        return self.dropout(layers.split_examples(x))
-
-    def logits(self, x):
-        x = self.norm(layers.split_examples(x))
-        x = self.embed.attend(x) if self.head is None else self.head(x)
-        return layers.split_logits(x)
+def sized(size: str, *given: int | None) -> tuple[int, ...]:
+    """The given width, depth and heads, with the preset's in place of None."""
+    checks.check_choice("size", size, tuple(SIZES))
+    pairs = zip(given, SIZES[size], strict=True)
+    return tuple(preset if value is None else value for value, preset in pairs)
 
 
 def transformer(
@@ -184,6 +151,10 @@ def transformer(
     remat: bool = False,
     scan: bool = False,
     qkv_layout: Literal["by_head", "concatenated"] = "by_head",
+    mlp_width: int | None = None,
+    epsilon: float = 1e-5,
+    max_length: int | None = None,
+    end_token: int | None = None,
 ) -> Model:
     """A decoder-only Transformer: pre-norm blocks, causal attention, GELU.
 
@@ -211,14 +182,20 @@ def transformer(
         qkv_layout: the order of the attention projection's columns: "by_head" keeps each head's
             query, key and value together, which tensor parallelism needs to shard them;
             "concatenated" has all queries, then all keys, then all values, as in jaxdist 0.1.0.
+        mlp_width: hidden size of a block's MLP, in place of `mlp_ratio * width`.
+        epsilon: added to the variance in each LayerNorm.
+        max_length: the longest sequence, at least T, and so the number of learned positions; None
+            is T. A pretrained model keeps all its positions when it trains on shorter examples.
+        end_token: the id that ends a document; attention then stays within documents. None lets
+            each token attend to all earlier ones.
 
     Returns:
         The `Model`: x int32 tokens [B, T] to logits [B, T, num_classes].
 
     Raises:
         ValueError: for a bad shape, a vocabulary under 2, a number below 1, heads that do not
-            divide the width, rotary heads of odd size, a rate outside [0, 1), or an unknown size or
-            kind of positions.
+            divide the width, rotary heads of odd size, a rate outside [0, 1), an unknown size or
+            kind of positions, T above `max_length`, or an end token outside the vocabulary.
 
     Example:
         >>> import jax, jax.numpy as jnp
@@ -231,17 +208,16 @@ def transformer(
     2.3. RECONSTRUCTED. The sizes are from memory; 1.3B has the width and depth that GPT-3's paper
     gives for that size, with heads of 128.
     """
-    checks.check_sizes("input_shape", input_shape)
-    if len(input_shape) != 1:
-        checks.reject("input_shape", input_shape, "(T,), the number of tokens in an example")
-    checks.check_integer("num_classes", num_classes, 2)
-    checks.check_choice("size", size, tuple(SIZES))
-    chosen = zip((width, depth, heads), SIZES[size], strict=True)
-    width, depth, heads = (of_size if given is None else given for given, of_size in chosen)
+    stack.check_decoder(input_shape, num_classes, max_length, end_token)
+    width, depth, heads = sized(size, width, depth, heads)
     checks.check_integer("width", width, 1)
     checks.check_integer("depth", depth, 1)
     checks.check_integer("heads", heads, 1)
     checks.check_integer("mlp_ratio", mlp_ratio, 1)
+    if mlp_width is not None:
+        checks.check_integer("mlp_width", mlp_width, 1)
+        checks.check_unused(transformer, f"mlp_width={mlp_width}", mlp_ratio=mlp_ratio)
+    checks.check_above("epsilon", epsilon)
     if width % heads:
         checks.reject("heads", heads, f"divisors of the width ({width})")
     checks.check_fraction("dropout", dropout, "[0, 1)")
@@ -255,7 +231,7 @@ def transformer(
         )
     return functional(
         lambda rngs: Transformer(
-            input_shape[0],
+            max_length or input_shape[0],
             num_classes,
             width,
             depth,
@@ -268,5 +244,8 @@ def transformer(
             scan,
             rngs,
             by_head=qkv_layout == "by_head",
+            mlp_width=mlp_width,
+            epsilon=epsilon,
+            end_token=end_token,
         )
     )

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import numpy as np
 
-from jaxdist.names import install
+from jaxdist import hub
 
-HUB = "hf://"
+HUB = hub.SCHEME
 """Beginning of a model's address on the Hugging Face hub: "hf://timm/resnet18.a1_in1k"."""
 WEIGHTS = "model.safetensors"
 """The file of a published model, in its folder and on the hub."""
@@ -34,15 +34,12 @@ def fetch(address: str) -> Path:
         address: "hf://OWNER/NAME", or "hf://OWNER/NAME@REVISION" for a branch, tag or commit.
 
     Raises:
-        ValueError: if huggingface_hub is not installed; its own errors if there is no such model,
-            or no way to the hub.
+        ValueError: as `jaxdist.hub.download`, and if the model has no such file.
     """
-    try:
-        from huggingface_hub import hf_hub_download
-    except ImportError:
-        raise ValueError(f"{HUB} needs huggingface_hub: {install('hub')}") from None
-    name, _, revision = address.removeprefix(HUB).partition("@")
-    return Path(hf_hub_download(name, WEIGHTS, revision=revision or None))
+    path = hub.download(address, WEIGHTS)
+    if path is None:
+        raise ValueError(f"it has no {WEIGHTS}")
+    return path
 
 
 def renamed(tensors: Mapping[str, np.ndarray]) -> dict[str, np.ndarray]:
