@@ -5,11 +5,11 @@ from pathlib import Path
 
 import numpy as np
 
-from jaxdist.checks import local_path
+from jaxdist.checks import check_integer, local_path
 from jaxdist.data import limits
 from jaxdist.data.containers import decompressed
 from jaxdist.data.features import Part, check_precision, float_dataset
-from jaxdist.data.sources import ArraySource, Dataset, image_dataset
+from jaxdist.data.sources import ArraySource, Dataset, TreeSource, image_dataset
 
 
 def idx(*, path: str | Path) -> Dataset:
@@ -32,7 +32,7 @@ def idx(*, path: str | Path) -> Dataset:
     return _dataset(path, read("train"), read("t10k"))
 
 
-def npz(*, path: str | Path) -> Dataset:
+def npz(*, path: str | Path, vocabulary: int | None = None) -> Dataset:
     """A numpy archive with the arrays `x_train`, `y_train`, `x_test` and `y_test`.
 
     x is images `[N, H, W]` or `[N, H, W, C]`, as uint8 or as floats in [0, 1], or features
@@ -41,6 +41,7 @@ def npz(*, path: str | Path) -> Dataset:
 
     Args:
         path: the `.npz` file of the four arrays.
+        vocabulary: if given, x is token ids `[N, T]` below this size, for classifying sequences.
 
     Raises:
         ValueError: if the file is missing, truncated or of another format, or images and labels do
@@ -50,6 +51,12 @@ def npz(*, path: str | Path) -> Dataset:
     if not file.is_file():
         raise ValueError(f"path={path!r} is not a file: allowed is a .npz archive")
     arrays = limits.read_npz(file, [f"{x}_{part}" for part in _PARTS for x in "xy"])
+    if vocabulary is not None:
+        check_integer("vocabulary", vocabulary, 2)
+        try:
+            return _sequences(arrays, vocabulary)
+        except ValueError as error:
+            raise ValueError(f"path={path!r}: {error}") from error
     return _dataset(path, *(tuple(arrays[f"{x}_{part}"] for x in "xy") for part in _PARTS))
 
 
@@ -62,13 +69,50 @@ def _dataset(path: str, train: tuple[np.ndarray, ...], test: tuple[np.ndarray, .
     try:
         if train[0].ndim == 2 or train[0].dtype.kind == test[0].dtype.kind == "f":
             learned, tested = _floats("train", *train), _floats("test", *test)
-            if (unseen := np.setdiff1d(tested[1], learned[1])).size:
-                raise ValueError(f"y_test holds {unseen[0]}, which no training example has")
+            _check_seen(learned[1], tested[1])
             return float_dataset(learned, tested, limits.count_classes(learned[1]))
         first, second = ArraySource(*train), ArraySource(*test)
         return image_dataset(first, second, limits.count_classes(first.labels))
     except ValueError as error:
         raise ValueError(f"path={path!r}: {error}") from error
+
+
+def _sequences(arrays: dict[str, np.ndarray], vocabulary: int) -> Dataset:
+    """A data set of labelled sequences of token ids, which are not normalised."""
+    sources, shape = [], arrays["x_train"].shape[1:]
+    for part in _PARTS:
+        x = arrays[f"x_{part}"]
+        if x.dtype.kind not in "iu" or x.ndim != 2 or x.shape[1:] != shape or not x.size:
+            raise ValueError(
+                f"x_{part} is {x.dtype} {list(x.shape)}: expected integer token ids [N, T], with "
+                f"the same T in both parts"
+            )
+        if not 0 <= int(x.min()) <= int(x.max()) < vocabulary:
+            raise ValueError(
+                f"x_{part} holds the ids {x.min()} to {x.max()}: they must be from 0 to below "
+                f"vocabulary={vocabulary}"
+            )
+        y = _labels(part, arrays[f"y_{part}"], len(x))
+        sources.append(TreeSource((x.astype(np.int32), y), y))
+    train, test = sources
+    _check_seen(train.labels, test.labels)
+    return Dataset(train, test, shape, limits.count_classes(train.labels))
+
+
+def _check_seen(learned: np.ndarray, tested: np.ndarray) -> None:
+    if (unseen := np.setdiff1d(tested, learned)).size:
+        raise ValueError(f"y_test holds {unseen[0]}, which no training example has")
+
+
+def _labels(part: str, y: np.ndarray, size: int) -> np.ndarray:
+    """The labels of `size` examples as int32 `[N]`."""
+    if y.shape not in ((size,), (size, 1)) or y.dtype.kind not in "biu" or y.min() < 0:
+        raise ValueError(
+            f"y_{part} is {y.dtype} {list(y.shape)}: expected an integer from 0 for each of the "
+            f"{size} examples; `table` reads other labels"
+        )
+    limits.count_classes(y)
+    return y.reshape(-1).astype(np.int32)
 
 
 def _floats(part: str, x: np.ndarray, y: np.ndarray) -> Part:
@@ -78,18 +122,13 @@ def _floats(part: str, x: np.ndarray, y: np.ndarray) -> Part:
             f"x_{part} is {x.dtype} {list(x.shape)}: expected numbers [N, D], [N, H, W] or "
             f"[N, H, W, C]"
         )
-    if y.shape not in ((len(x),), (len(x), 1)) or y.dtype.kind not in "biu" or y.min() < 0:
-        raise ValueError(
-            f"y_{part} is {y.dtype} {list(y.shape)}: expected an integer from 0 for each of the "
-            f"{len(x)} examples; `table` reads other labels"
-        )
-    limits.count_classes(y)
+    y = _labels(part, y, len(x))
     with np.errstate(over="ignore"):
         narrow = x.astype(np.float32, copy=False)
     if not (finite := np.isfinite(narrow).reshape(len(x), -1).all(1)).all():
         raise ValueError(f"x_{part}[{finite.argmin()}] holds a value that is not finite in float32")
     check_precision(f"a column of x_{part}", x)
-    return narrow[..., None] if x.ndim == 3 else narrow, y.reshape(-1).astype(np.int32)
+    return narrow[..., None] if x.ndim == 3 else narrow, y
 
 
 def _read_idx(folder: Path, stem: str) -> np.ndarray:

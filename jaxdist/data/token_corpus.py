@@ -238,7 +238,7 @@ def _write(folder: Path, files: Sequence[Path], tokenizer: Tokenizer, reading: R
         digest.update(ids.tobytes())
         counts.append(len(ids))
 
-    texts, tokens, documents, learned = _Texts(files, reading), 0, 0, 0
+    texts, tokens, documents, learned, ends = _Texts(files, reading), 0, 0, 0, 0
     with _progress(sum(file.stat().st_size for file in files)) as report:
         for ids, masked, last in tokenizer.encode(texts, reading.special_tokens == "parse"):
             if texts.has_prompts:
@@ -246,6 +246,7 @@ def _write(folder: Path, files: Sequence[Path], tokenizer: Tokenizer, reading: R
             pending.extend(ids)
             tokens, documents = tokens + len(ids), documents + last
             learned += len(ids) - masked > last
+            ends += ids.count(tokenizer.end)
             while len(pending) >= _SHARD:
                 flush()
             report(texts.position, tokens)
@@ -255,6 +256,12 @@ def _write(folder: Path, files: Sequence[Path], tokenizer: Tokenizer, reading: R
         raise ValueError(f"{named} holds {lack}")
     if key != _key(files, tokenizer, reading):
         raise ValueError(f"{named} changed while it was being tokenised")
+    if (inside := ends - documents * (1 + tokenizer.begin.count(tokenizer.end))) > 0:
+        log.warning(
+            "%s has the end token %s inside documents (%d times), where document masks also cut "
+            "attention; special_tokens='text' or another eos_token avoids this",
+            *(named, tokenizer.eos_token, inside),
+        )
     if pending:
         flush()
     if records:
@@ -281,13 +288,14 @@ class _Texts:
 
     def __init__(self, files: Sequence[Path], reading: Reading):
         self._files, self._reading = files, reading
-        self._done, self._stream = 0, None
+        self._done = 0
+        self._stream: io.BufferedReader | None = None
         self.has_prompts: bool | None = None
 
     def position(self) -> int:
         """The stored bytes that have been read."""
-        is_open = self._stream is not None and not self._stream.closed
-        return self._done + (self._stream.tell() if is_open else 0)
+        stream = self._stream
+        return self._done + (0 if stream is None or stream.closed else stream.tell())
 
     def __iter__(self) -> Iterator[Document]:
         for file in self._files:

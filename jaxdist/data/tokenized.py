@@ -93,6 +93,8 @@ def tokenized(
         check_integer("vocabulary", vocabulary, 2)
     if test_fraction is not None:
         check_fraction("test_fraction", test_fraction, "(0, 1)")
+        if test_path is not None:
+            raise ValueError("give either test_path or test_fraction")
     shares = {str(source): share for source, share in (mix or {}).items()}
     for source, share in shares.items():
         check_fraction(f"mix[{source!r}]", share, "(0, 1)")

@@ -143,7 +143,7 @@ class Tokenizer:
         self._ids: dict[str, int] = self._core.get_vocab()
         self.size = max(self._ids.values(), default=0) + 1
         self.end = self._end(found, eos_token)
-        self.eos_token: str = self._core.id_to_token(self.end)
+        self.eos_token = self._core.id_to_token(self.end)
         probe = self._core.encode("a")
         added = itertools.takewhile(lambda sequence: sequence is None, probe.sequence_ids)
         self.begin: list[int] = probe.ids[: len([*added])]
