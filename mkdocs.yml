@@ -21,6 +21,7 @@ nav:
       - Choosing a rule: which_rule.md
   - Guides:
       - Your own data: own_data.md
+      - Text data: text.md
       - Train on a table: tables.md
       - Flax, Equinox and shard_map: loops.md
       - Your own training loop: own_chain.md

@@ -5,6 +5,7 @@ import sys
 from collections.abc import Sequence
 
 from jaxdist._version import __version__
+from jaxdist.launch.allocator import keep_freed_memory
 from jaxdist.names import missing_extra, nearest
 
 COMMANDS = {
@@ -48,6 +49,8 @@ def main(argv: Sequence[str] | None = None) -> None:
         near = nearest(name, COMMANDS)
         hint = f"did you mean {near!r}?" if near else f"expected one of {', '.join(COMMANDS)}"
         _fail(f"unknown command {name!r}; {hint}")
+    if argv is None and name in ("train", "sweep", "sharpness", "robustness", "teacher"):
+        keep_freed_memory()
     try:
         importlib.import_module(f"jaxdist.cli.{name}").main(arguments)
     except ModuleNotFoundError as error:

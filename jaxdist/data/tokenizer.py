@@ -78,7 +78,9 @@ def _from_hub(address: str, names: Sequence[str]) -> dict[str, Path]:
             if isinstance(error, errors.EntryNotFoundError) and (found or not offline):
                 continue
             reason = str(error).strip().partition("\n")[0][:200]
-            raise ValueError(f"tokenizer={address!r} cannot be downloaded: {reason}") from error
+            if offline:
+                reason = "it is not cached, and the hub is unreachable or does not offer it"
+            raise ValueError(f"{name} of {address!r} cannot be downloaded: {reason}") from error
         revision = found[name].parent.name  # the commit, whose cached files need no request
     return found
 
