@@ -29,6 +29,7 @@ nav:
       - Your own task: own_task.md
       - Evaluation and validation: evaluation.md
       - Pretrained models and export: start_and_end.md
+      - Fine-tune a language model: language_models.md
       - Decentralised training: graphs.md
       - Compression: compression.md
       - Overlap and stragglers: time.md

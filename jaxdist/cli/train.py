@@ -27,13 +27,15 @@ common overrides:
   --learning_rate X     peak learning rate
   --rule.period N       local steps between syncs
   --seed N              random seed
-  --start PATH          initial parameters: a run, an export or a pretrained ResNet
+  --start PATH          initial parameters: a run, an export or a pretrained model (hf://...)
 
 Every value of a recipe is a flag: `jaxdist train --config NAME --help` lists them all.
 
 examples:
   jaxdist train --config digits_mgrawa --workdir runs/first
-  jaxdist train --config digits --rule diloco --rule.period 8 --workdir runs/diloco"""
+  jaxdist train --config digits --rule diloco --rule.period 8 --workdir runs/diloco
+  jaxdist train --config finetune_lm --start hf://distilbert/distilgpt2 --data.path my.txt \\
+      --workdir runs/tuned"""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -107,7 +109,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
     from jaxdist.config import build
     from jaxdist.training import multihost, record, train
 
-    run = build(arguments.run)
+    run = build(arguments.run, workdir=given.workdir)
     ignored.check(arguments.run, run, asked)
     run = record.continued(given.workdir, run)
     finished = record.finished(given.workdir, run) is not None

@@ -6,7 +6,14 @@ A `Config` has a `Component` for each part: a factory and its options, which `co
 
 from jaxdist.config.building import build, load, paced
 from jaxdist.config.cohort import Federated
-from jaxdist.config.components import SLOTS, Component, component, read_component, register
+from jaxdist.config.components import (
+    SLOTS,
+    Component,
+    component,
+    pretrained,
+    read_component,
+    register,
+)
 from jaxdist.config.config import Augment, Config, Mesh, from_plain, read_run
 from jaxdist.config.overrides import override
 from jaxdist.config.speed import Clock
@@ -25,6 +32,7 @@ __all__ = [
     "load",
     "override",
     "paced",
+    "pretrained",
     "read_component",
     "read_run",
     "register",

@@ -14,7 +14,7 @@ import optax
 from jaxdist import rules
 from jaxdist.checks import LARGEST
 from jaxdist.clock import Timeline
-from jaxdist.config import opening
+from jaxdist.config import language_models, opening
 from jaxdist.config.clients import clocked, federated, rounds_within, seen
 from jaxdist.config.config import Augment, Config, completed
 from jaxdist.config.inherited import inherited
@@ -25,37 +25,46 @@ from jaxdist.config.places import places
 from jaxdist.data import Dataset, Sampler, with_flipped_labels
 from jaxdist.models import Model
 from jaxdist.training import Loaded, Run, Start, targets
+from jaxdist.training.pretrained_start import PretrainedStart
 from jaxdist.training.rates import Stretched
 from jaxdist.training.way import Way
 from jaxdist.training.ways import EveryStep, Overlap, Rounds
 from jaxdist.workers import Workers
 
 
-def build(config: Config, devices: Sequence[jax.Device] | None = None) -> Run:
+def build(
+    config: Config, devices: Sequence[jax.Device] | None = None, workdir: str | Path | None = None
+) -> Run:
     """Builds what the run needs: workers, data, model and transformation.
 
     Args:
         config: the configuration.
         devices: where its workers are; None for where a run trains.
+        workdir: the folder that it is to be trained in, which is only read. A run that resumes
+            there takes its tokenizer and its pretrained model's architecture from the folder.
 
     Raises:
         ValueError: from the part that a wrong value belongs to.
     """
-    return paced(config, devices)[0]
+    return paced(config, devices, workdir)[0]
 
 
 def paced(
-    config: Config, devices: Sequence[jax.Device] | None = None
+    config: Config, devices: Sequence[jax.Device] | None = None, workdir: str | Path | None = None
 ) -> tuple[Run, Timeline | None]:
     """`build`, and the run's timeline on its virtual clock, None without one."""
-    run, timeline = _budgeted(config, devices)
-    resumed = functools.partial(_resumed, config, devices, run)
+    config, is_pretrained = language_models.resolve(config, workdir)
+    run, timeline = _budgeted(config, devices, workdir)
+    if is_pretrained and config.start is not None:
+        run = dataclasses.replace(run, start=PretrainedStart(config.start, config.start_prefix))
+    resumed = functools.partial(_resumed, config, devices, workdir, run)
     return dataclasses.replace(run, resumed=resumed), timeline
 
 
 def _resumed(
     config: Config,
     devices: Sequence[jax.Device] | None,
+    workdir: str | Path | None,
     built: Run,
     run: Run,
     saved: Mapping[str, Any],
@@ -69,27 +78,30 @@ def _resumed(
     own = {n: getattr(run, n) for n in names if getattr(run, n) is not getattr(built, n)}
     if own.keys() & {"task", "tx", "description"} or (old := inherited(config, saved)) is config:
         return run
-    return dataclasses.replace(build(old, devices), **own)
+    return dataclasses.replace(build(old, devices, workdir), **own)
 
 
-def _budgeted(config: Config, devices: Sequence[jax.Device] | None) -> tuple[Run, Timeline | None]:
+def _budgeted(
+    config: Config, devices: Sequence[jax.Device] | None, workdir: str | Path | None
+) -> tuple[Run, Timeline | None]:
     if not config.workers:
         workers = max(jax.device_count() // config.devices_per_worker, 1)
         config = dataclasses.replace(config, workers=workers)
+    described, config = config, language_models.with_kept_tokenizer(config, workdir)
     clock = config.clock
     if not clock.budget:
-        return _paced(config, config, devices)
+        return _paced(config, described, devices)
     longest = dataclasses.replace(clock, budget=0.0)
     is_federated = config.algorithm() is not None
     steps = 1 if is_federated else math.ceil(clock.budget / clock.step_seconds) * 2
-    run, _ = _paced(dataclasses.replace(config, clock=longest, steps=steps), config, devices)
+    run, _ = _paced(dataclasses.replace(config, clock=longest, steps=steps), described, devices)
     assert run.virtual_seconds is not None
     if is_federated:
         within = rounds_within(run, clock.budget)
     else:
         within = int(np.searchsorted(run.virtual_seconds, clock.budget, side="right"))
     steps = max(within, 1) * run.way.unit
-    return _paced(dataclasses.replace(config, clock=longest, steps=steps), config, devices)
+    return _paced(dataclasses.replace(config, clock=longest, steps=steps), described, devices)
 
 
 def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None) -> Loaded:
@@ -131,6 +143,9 @@ def _paced(
             f"augment={config.augment}: allowed is {Augment()}, as augment changes images; the "
             f"data set {config.data.factory} has none"
         )
+    config, described = (
+        language_models.with_document_masks(each, dataset) for each in (config, described)
+    )
     split = Split(config, dataset)
     if (algorithm := config.algorithm()) is not None:
         of_clients = federated(config, split.divide, algorithm) | {"validation": split.validation}

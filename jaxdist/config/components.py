@@ -4,10 +4,11 @@ The dataclass is generated from the factory's signature and docstring, so that a
 data set has typed and documented flags on the command line without a line about it here.
 """
 
+import collections
 import dataclasses
 import functools
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, MutableMapping
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -27,15 +28,38 @@ from jaxdist.data import DATASETS, SHARDS
 from jaxdist.distillation import TEACHERS
 from jaxdist.federated import ALGORITHMS, PARTITIONS
 from jaxdist.losses import LOSSES
-from jaxdist.models import MODELS
+from jaxdist.models import MODELS, Model
 from jaxdist.names import lookup, parse
 from jaxdist.rules import RULES
 from jaxdist.tasks import TASKS
 
-SLOTS: dict[str, dict[str, Any]] = {
+
+def pretrained(
+    input_shape: tuple[int, ...],
+    num_classes: int,
+    *,
+    dropout: float = 0.0,
+    remat: bool = False,
+    scan: bool = False,
+) -> Model:
+    """The language model that `--start` names, with the architecture in its config.json.
+
+    It is a placeholder, which `jaxdist.config.build` replaces with that architecture.
+
+    Args:
+        input_shape: (T,), the number of tokens in an example.
+        num_classes: size of the vocabulary, or an encoder's number of classes.
+        dropout: probability of dropping a value of the embedding or of a residual branch.
+        remat: rematerialise each block's activations in the backward pass, to save memory.
+        scan: scan over blocks with stacked parameters, so that only one block is compiled.
+    """
+    raise ValueError("the model 'pretrained' has no architecture until `build` has read the start")
+
+
+SLOTS: dict[str, MutableMapping[str, Any]] = {
     "data": DATASETS,
     "shards": SHARDS,
-    "model": MODELS,
+    "model": collections.ChainMap(MODELS, {"pretrained": pretrained}),
     "task": TASKS,
     "optimizer": OPTIMIZERS,
     "schedule": SCHEDULES,

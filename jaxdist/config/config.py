@@ -28,7 +28,7 @@ _OF_ALGORITHM = ("algorithm", "partition", "federated")
 _OF_START = ("start", "start_from", "start_prefix")
 _UNLESS_DEFAULT = (
     *("until", "checkpoint_seconds", "precision"),
-    *("eval_models", "eval_examples", "validation"),
+    *("eval_models", "eval_examples", "validation", "document_masks"),
 )
 
 
@@ -67,8 +67,8 @@ class Config:
             generator the random numbers are the same in every device layout. With
             JAX_DEFAULT_PRNG_IMPL=rbg they depend on how many workers share a device.
         start: Initial parameters, read at step 0 only: a run's folder, a .npz or .safetensors file
-            from `jaxdist export`, or a pretrained ResNet (hf://timm/resnet18.a1_in1k, or a local
-            folder).
+            from `jaxdist export`, or a pretrained ResNet or language model (hf://OWNER/NAME, or a
+            folder). A language model also sets the architecture and the tokenizer.
         precision: Compute precision of the layers. bf16 is mixed precision: parameters, norms,
             losses, statistics, optimizer and rule stay in float32.
         microbatches: Gradient accumulation: split each worker's batch into this many equal parts
@@ -94,6 +94,8 @@ class Config:
         start_from: Which model of the run in `start` to use: mean, center, or a worker's index.
         start_prefix: Load only the parameters whose path has one of these prefixes, such as
             'block_0/norm', and initialise the others as usual.
+        document_masks: Keep a decoder's attention within each document of a packed sequence, where
+            the tokenizer or the pretrained model has an end token.
         label_noise: Fraction of the training labels to corrupt. The seed determines which.
         batch_norm: BatchNorm statistics for evaluation: each worker's own, their average, or
             statistics re-estimated on training batches.
@@ -164,6 +166,7 @@ class Config:
     wandb: str | None = None
     start_from: str = "mean"
     start_prefix: tuple[str, ...] = ()
+    document_masks: bool = True
     label_noise: float = 0.0
     batch_norm: Literal["local", "average", "reestimate"] = "average"
     shared_noise: bool = False

@@ -6,8 +6,10 @@ import jax
 
 from jaxdist import rules
 from jaxdist._compat import flags as old_flags
+from jaxdist.config import language_models
 from jaxdist.config.config import Config
 from jaxdist.training import Run, portable
+from jaxdist.training.pretrained_start import PretrainedStart
 
 _WITHOUT_NOISE = ("plain", "sam", "asam")
 _NO_CLOCK = "there is no virtual clock without --clock.step_seconds"
@@ -22,7 +24,8 @@ def check(config: Config, run: Run, written: Mapping[str, str]) -> None:
         written: for each changed value, such as "rule.period", how the user wrote it.
 
     Raises:
-        ValueError: for the first value without an effect, with the reason.
+        ValueError: for the first value without an effect, with the reason, or that contradicts
+            the pretrained model that the run starts from.
 
     Warns:
         DeprecationWarning: instead, for each such value that 0.1.0 accepted.
@@ -30,6 +33,7 @@ def check(config: Config, run: Run, written: Mapping[str, str]) -> None:
     for names, why in _without_effect(config, run):
         for name in sorted({*names} & {*written}):
             raise ValueError(f"{written[name]} would change nothing: {why}")
+    language_models.check_given(config, run.description, written)
     for names, why in _accepted_before(config, run):
         for name in sorted({*names} & {*written}):
             old_flags.ignored(written[name], why)
@@ -55,9 +59,13 @@ def _without_effect(config: Config, run: Run) -> Iterator[tuple[Collection[str],
     sizes = [config.model.options().get(name) for name in ("width", "depth", "heads")]
     if None not in sizes:
         yield ["model.size"], "--model.width, --model.depth and --model.heads are given"
+    if "end_token" not in run.description["model"]:
+        yield ["document_masks"], f"the model {run.description['model']['factory']} is no decoder"
+    if not config.document_masks:
+        yield ["model.end_token"], "document masks are off"
     if config.start is None:
         yield ["start_from", "start_prefix"], "the run begins from its initialiser without --start"
-    elif portable.is_one_model(config.start):
+    elif isinstance(run.start, PretrainedStart) or portable.is_one_model(config.start):
         yield ["start_from"], f"--start {config.start} is a file, of one model"
 
 

@@ -9,7 +9,8 @@ from typing import Any
 import jax
 import numpy as np
 
-from jaxdist import storage, training
+from jaxdist import pretrained, storage, training
+from jaxdist.config import language_models
 from jaxdist.config.components import component
 from jaxdist.config.config import Config, read_run
 from jaxdist.config.mesh import Mesh
@@ -18,7 +19,7 @@ from jaxdist.training import Loaded, Portable, Run, data_record, portable, recor
 from jaxdist.training.checkpoint import read_note
 from jaxdist.training.loading import checkpoint_step
 
-Build = Callable[[Config, Sequence[jax.Device]], Run]
+Build = Callable[[Config, Sequence[jax.Device], Path], Run]
 
 log = logging.getLogger(__name__)
 
@@ -59,10 +60,11 @@ def _open(workdir: str | Path, step: int | None, build: Build, *, model_only: bo
     devices = jax.local_devices()[:1] if model_only else jax.devices()
     number = next(n for n in range(min(len(devices), workers), 0, -1) if workers % n == 0)
     examples = not model_only or config.batch_norm == "reestimate"
+    config = language_models.with_kept_tokenizer(config, folder)
     config, absent = _on_recorded_data(config, folder, examples)
     for source in absent:
         source.probing = True
-    built = build(config, devices[:number])
+    built = build(config, devices[:number], folder)
     built = dataclasses.replace(built, description=described.plain())
     loaded = training.load(folder, built, step=step, lazy=model_only)
     for source in absent:
@@ -162,6 +164,11 @@ def read_start(path: str, which: str, build: Build) -> Portable:
     origin = {"from": str(storage.path("start", path).absolute()) if is_local else path}
     try:
         if portable.is_one_model(path):
+            if pretrained.is_language_model(path):
+                raise ValueError(
+                    "it is a language model, and this configuration's model is not: use --config "
+                    "finetune_lm, or --with model=pretrained"
+                )
             model = portable.read(path)
             return model._replace(about=_of_file(model.about) | origin)
         return open_models(path, None, build).portable(which, **origin)

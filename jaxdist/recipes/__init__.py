@@ -125,7 +125,7 @@ def train(
     if not jax.distributed.is_initialized():
         with contextlib.suppress(ValueError):  # JAX has started: workers share its devices
             force_host_devices(chosen.devices)
-    run = config.build(chosen)
+    run = config.build(chosen, workdir=workdir)
     whole, options = grouped(overrides)
     given = [*whole, *(f"{name}.{option}" for name in options for option in options[name])]
     effects.check(chosen, run, {name: name for name in given})

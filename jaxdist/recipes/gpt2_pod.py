@@ -7,7 +7,8 @@ Command:   jaxdist train --config gpt2_pod --workdir gs://BUCKET/gpt2
 Hardware:  any number of accelerators; on 64, a step takes 524,288 tokens and the run 10.5 billion
 Time:      not measured; jaxdist preflight estimates it
 Expected:  not run to the end by us
-Source:    the gpt2 recipe; the length, the period and the evaluation are ours
+Source:    the gpt2 recipe, with MaxText's warmup-stable-decay schedule and no weight decay of norms
+           and biases; the length, the period and the evaluation are ours
 """
 
 import dataclasses
@@ -18,6 +19,10 @@ from jaxdist.recipes.base import gpt2
 config = dataclasses.replace(
     gpt2("diloco", period=50),
     data=component("data", "tokens", path="tokens", length=1024),
+    optimizer=component(
+        "optimizer", "adamw", b2=0.95, weight_decay=0.1, decay="matrices", clip=1.0
+    ),
+    schedule=component("schedule", "warmup_stable_decay"),
     workers=0,
     steps=20_000,
     eval_every=500,

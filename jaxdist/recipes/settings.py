@@ -59,6 +59,30 @@ def four_workers() -> Settings:
     }
 
 
+def fine_tuning() -> Settings:
+    """Any number of workers that fine-tune with AdamW for tens to thousands of steps.
+
+    Periods are short, so that a short run has several syncs. The outer momentum is 0.5 instead of
+    0.9: the few outer steps of such a run would end before a larger one had settled.
+    """
+    outer = {"period": 8, "outer_lr": 0.7, "momentum": 0.5}
+    return {
+        "post_local_sgd": {"period": 8, "after": 8},
+        "eamsgd": {"period": 4, "momentum": 0.5},
+        "lsgd": {"period": 4},
+        "mgrawa": {"period": 8},
+        "lgrawa": {"period": 8},
+        "dppf": {"period": 8, "pull": 0.5, "push": 0.01},
+        "diloco": outer,
+        "slowmo": {"period": 8},
+        "decoupled": outer,
+        "streaming_diloco": outer | {"fragments": 4, "delay": 1},
+        "noloco": outer,
+        "al_dsgd": {"topologies": "ring, complete"},
+        "choco": {"consensus_step": 0.3},
+    }
+
+
 def on_a_graph() -> Settings:
     """8 workers on CIFAR-10, after the AL-DSGD authors' code; other rules as `eight_workers`.
 

@@ -63,9 +63,14 @@ class Portable(NamedTuple):
         """The SHA-256 of names, types, shapes and numbers: the same from a run and from a file."""
         digest = hashlib.sha256()
         for name, x in sorted(self.leaves.items()):
-            digest.update(json.dumps([name, str(x.dtype), x.shape]).encode())
-            digest.update(np.ascontiguousarray(x).reshape(-1).view(np.uint8).data)
+            add_to_digest(digest, name, x)
         return digest.hexdigest()
+
+
+def add_to_digest(digest: Any, name: str, x: np.ndarray) -> None:
+    """Adds one leaf to a `Portable.checksum`, which takes them in the order of their names."""
+    digest.update(json.dumps([name, str(x.dtype), x.shape]).encode())
+    digest.update(np.ascontiguousarray(x).reshape(-1).view(np.uint8).data)
 
 
 def flatten(point: tuple[Any, Any]) -> dict[str, Any]:

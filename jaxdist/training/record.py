@@ -17,7 +17,7 @@ import jax
 from jaxdist import formats, storage
 from jaxdist._version import __version__
 from jaxdist.tasks import ACCURACY, Headline
-from jaxdist.training import data_record, metrics, migration, multihost
+from jaxdist.training import data_record, hf_files, metrics, migration, multihost
 from jaxdist.training.checkpoint import check_same, differences, moved, steps_in
 from jaxdist.training.divergence import DivergedError
 from jaxdist.training.lock import SILENCE, Lease, Lock
@@ -165,12 +165,7 @@ def continued(workdir: str | Path, run: Run) -> Run:
         ValueError: if a newer jaxdist wrote the folder's `config.json`.
     """
     path = storage.path("workdir", workdir)
-    try:
-        config = _trained_config(path)
-    except formats.NewerFormatError:
-        raise
-    except (OSError, ValueError):  # `claimed` reports it, at all processes
-        return run
+    config = trained_config(path)
     if config is None or run.resumed is None:
         return run
     resumed = run.resumed(run, config)
@@ -181,6 +176,21 @@ def continued(workdir: str | Path, run: Run) -> Run:
             "; ".join(differences(resumed.description, run.description)),
         )
     return resumed
+
+
+def trained_config(workdir: str | Path) -> dict[str, Any] | None:
+    """The configuration of the run that would resume in a folder; None if none can be read.
+
+    Raises:
+        ValueError: if a newer jaxdist wrote the folder's `config.json`.
+    """
+    path = storage.path("workdir", workdir)
+    try:
+        return _trained_config(path)
+    except formats.NewerFormatError:
+        raise
+    except (OSError, ValueError):  # `claimed` reports it, at all processes
+        return None
 
 
 def _trained_config(path: Path) -> dict[str, Any] | None:
@@ -208,13 +218,14 @@ def _check_tracked(path: Path, run: Run) -> None:
 def begin(workdir: Path, run: Run, start: int) -> None:
     """Writes `config.json`, and removes the files that say how an earlier attempt ended.
 
-    At step 0 it also removes the curves of a run that never saved.
+    At step 0 it also removes the curves of a run that never saved, and copies the `hf_files`.
     """
     if start == 0:
         for name in storage.files(workdir / TENSORBOARD):
             if name.startswith("events.out.tfevents.") and "/" not in name:
                 storage.remove(workdir / TENSORBOARD / name)
         storage.remove(workdir / WANDB)
+        hf_files.keep(workdir, run)
     described = describe(run)
     if run.start is not None:  # when it goes on nothing is read again
         before = (read_json(workdir / CONFIG) or {}).get("start")

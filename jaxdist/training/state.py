@@ -6,9 +6,10 @@ from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
 from jaxdist import stacked
-from jaxdist.training.portable import replaced
+from jaxdist.training.portable import flatten, replaced
 from jaxdist.training.run import Run
 
 
@@ -55,8 +56,29 @@ def create(run: Run) -> TrainState:
     Raises:
         ValueError: if the run has a start that cannot be read, or does not fit its model.
     """
-    given = {} if run.start is None else run.start.given(jax.eval_shape(lambda: initial_model(run)))
-    return _creation(run)(given)
+    return _creation(run)(given_leaves(run))
+
+
+def given_leaves(run: Run) -> dict[str, jax.Array]:
+    """The leaves of the run's start on the devices, each sharded as a worker's own is.
+
+    They are placed one by one, so a device never holds more than its share of the model. The
+    initialiser's values for them are dead code in `create`, and are not computed.
+    """
+    if run.start is None:
+        return {}
+    state = abstract(run)
+    model = state.params, state.model_state
+    of_workers = flatten(model)
+
+    def place(name: str, x: np.ndarray) -> jax.Array:
+        spec = jax.P(*of_workers[name].sharding.spec[1:])
+        sharding = jax.NamedSharding(run.workers.mesh, spec)
+        placed = jax.make_array_from_callback(x.shape, sharding, lambda index: x[index])
+        return placed.block_until_ready()  # so that the host's copy is freed before the next
+
+    of_one = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype), model)
+    return run.start.given(of_one, place)
 
 
 def programs(run: Run) -> dict[str, jax.stages.Lowered]:

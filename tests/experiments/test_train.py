@@ -52,7 +52,10 @@ def stand_in(config: Config) -> Config:
         return dataclasses.replace(
             config, data=component("data", "digits", **IMAGES[config.data.name])
         )
-    if config.data.factory == "tokens":
+    if config.model.factory == "pretrained":
+        llama = component("model", "llama", **config.model.options())
+        config = dataclasses.replace(config, model=llama)
+    if config.data.factory in ("tokens", "tokenized"):
         text = component("data", "text", length=config.data.length, stride=128)
         return dataclasses.replace(config, data=text)
     if config.data.factory == "idx":
@@ -112,7 +115,7 @@ def trained(monkeypatch):
 
 def test_the_configurations_of_a_data_set():
     of_images = {"digits", "mnist", "fashion_mnist", "cifar10", "cifar10_decentralized"}
-    assert {*DATA} == of_images | {"cifar100", "imagenet", "transformer", "gpt2"}
+    assert {*DATA} == of_images | {"cifar100", "imagenet", "transformer", "gpt2", "finetune_lm"}
     assert recipes._module("distill_digits").rules == recipes._module("digits").rules
     for name in WITH_RULES:
         rules = recipes._module(name).rules

@@ -1,0 +1,201 @@
+"""What a pretrained language model and a tokenizer decide in a run's configuration."""
+
+import dataclasses
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from jaxdist import pretrained, storage
+from jaxdist.config.components import Component, component, read_plain
+from jaxdist.config.config import Config
+from jaxdist.data import Dataset
+from jaxdist.data.tokenizer import Tokenizer
+from jaxdist.training import hf_files, record
+
+FACTORIES = ("transformer", "llama", "bert")
+"""The models that have a Hugging Face format."""
+
+PLACEHOLDER = "pretrained"
+
+_OWN = ("scan", "remat", "dropout", "end_token", "head")
+"""The options of a model that the user chooses, whatever its architecture."""
+
+log = logging.getLogger(__name__)
+
+
+class _Origin(NamedTuple):
+    """What a run takes from the model that it starts from."""
+
+    model: Component
+    vocabulary: int | None
+    end_token: int | None
+    has_tokenizer: bool
+
+
+def resolved(config: Config, workdir: str | Path | None = None) -> Config:
+    """The configuration with the architecture, tokenizer and vocabulary of its start.
+
+    It is `config` itself unless `start` is a language model. No weights are read.
+
+    Args:
+        config: the configuration.
+        workdir: the run's folder. If the run has a checkpoint there, the start is not consulted.
+
+    Raises:
+        ValueError: if the model is "pretrained" and the start is no language model, if its
+            architecture is unsupported, or if the data or the task does not suit it.
+    """
+    return resolve(config, workdir)[0]
+
+
+def resolve(config: Config, workdir: str | Path | None) -> tuple[Config, bool]:
+    """`resolved`, and whether the start is a language model."""
+    origin = None
+    if config.start is not None and config.model.factory in (PLACEHOLDER, *FACTORIES):
+        origin = _origin(config, config.start, workdir)
+    if origin is None:
+        if config.model.factory == PLACEHOLDER:
+            raise ValueError(_needs_start(config.start))
+        return config, False
+    if workdir is not None and config.data.options().get("path") == "":  # preflight needs none
+        raise ValueError("--data.path needs the text to train on: text, JSON Lines or Parquet")
+    changes: dict[str, Any] = {}
+    if "vocabulary" in config.data.options() and origin.vocabulary is not None:
+        changes["vocabulary"] = origin.vocabulary
+    if config.data.factory == "tokenized" and origin.has_tokenizer:
+        changes["tokenizer"] = config.data.options()["tokenizer"] or config.start
+    data = dataclasses.replace(config.data, **changes)
+    return dataclasses.replace(config, model=_model(config, origin), data=data), True
+
+
+def _needs_start(start: str | None) -> str:
+    example = (
+        "a model on the Hugging Face hub, such as hf://HuggingFaceTB/SmolLM2-135M, or its folder"
+    )
+    if start is None:
+        return f"this configuration fine-tunes a pretrained language model: --start needs {example}"
+    return (
+        f"start={start!r} is not a language model with a config.json: expected {example}. To start "
+        f"from a run, first write its model with `jaxdist export RUN OUT --format hf`"
+    )
+
+
+def _origin(config: Config, start: str, workdir: str | Path | None) -> _Origin | None:
+    saved = None if workdir is None else record.trained_config(workdir)
+    if workdir is not None and saved is not None and saved.get("start") == start:
+        if not hf_files.has(workdir, hf_files.CONFIG):
+            return None
+        model, data = saved["model"], saved["data"]
+        inherited = data.get("vocabulary"), model.get("end_token"), data.get("tokenizer") == start
+        return _Origin(read_plain("model", model), *inherited)
+    if not pretrained.is_language_model(start):
+        return None
+    source = pretrained.open(start)
+    factory, options, vocabulary, longest = source.architecture()
+    length = config.data.options().get("length")
+    if isinstance(length, int) and length > longest:
+        raise ValueError(
+            f"data.length={length} is beyond the {longest:,} positions of {start}: use "
+            f"--data.length {longest} or less"
+        )
+    if has_tokenizer := source.file(hf_files.TOKENIZER) is not None:
+        _check_tokenizer(config, start)
+    end = source.config.get("eos_token_id")
+    end = next(iter(end), None) if isinstance(end, list) else end
+    known = isinstance(end, int) and 0 <= end < vocabulary
+    model = component("model", factory, **options)
+    return _Origin(model, vocabulary, end if known else None, has_tokenizer)
+
+
+def _check_tokenizer(config: Config, start: str) -> None:
+    """Checks that the data's ids mean what they meant to the pretrained model."""
+    if config.data.factory == "text":
+        raise ValueError(
+            f"the data 'text' reads bytes, but {start} has a tokenizer: use --config finetune_lm, "
+            f"or --with \"data=tokenized(path='FILE')\""
+        )
+    options = config.data.options()
+    if config.data.factory != "tokenized" or options["tokenizer"] in (None, "", start):
+        return
+    own, given = (Tokenizer(at, options["eos_token"]) for at in (start, options["tokenizer"]))
+    if reason := own.difference(given):
+        raise ValueError(
+            f"data.tokenizer={given.address!r} does not match the tokenizer of {start} ({reason}): "
+            f"leave out --data.tokenizer to use the model's own"
+        )
+
+
+def _model(config: Config, origin: _Origin) -> Component:
+    """The origin's architecture with the user's own options."""
+    given, architecture = config.model, origin.model
+    takes = architecture.options().keys()
+    own = {name: value for name, value in given.options().items() if name in _OWN}
+    if "end_token" in takes and own.get("end_token") is None:
+        own["end_token"] = None if config.data.factory == "tokenized" else origin.end_token
+    if architecture.factory == "bert":
+        if config.task.factory == "language_model":
+            raise ValueError(
+                f"start={config.start!r} is an encoder, which sees the tokens that the task "
+                f"'language_model' predicts: start from a decoder, or use "
+                f"--with task=classification"
+            )
+        own.setdefault("head", "sequence")
+    model = dataclasses.replace(architecture, **{n: x for n, x in own.items() if n in takes})
+    changed = [
+        f"{field.name}={getattr(given, field.name)!r}"
+        for field in dataclasses.fields(given)
+        if getattr(given, field.name) not in (field.default, model.options().get(field.name))
+    ]
+    if changed:
+        log.warning("the architecture of %s replaces model.%s", config.start, ", ".join(changed))
+    return model
+
+
+def with_kept_tokenizer(config: Config, workdir: str | Path | None) -> Config:
+    """The configuration with the copy of its tokenizer, if its run has a checkpoint and a copy."""
+    if workdir is None or config.data.factory != "tokenized":
+        return config
+    saved = (record.trained_config(workdir) or {}).get("data", {}).get("tokenizer")
+    same = saved and saved == config.data.options()["tokenizer"]
+    if not (same and hf_files.has(workdir, hf_files.TOKENIZER)):
+        return config
+    changes: dict[str, Any] = {"tokenizer": str(storage.located(workdir) / hf_files.FOLDER)}
+    return dataclasses.replace(config, data=dataclasses.replace(config.data, **changes))
+
+
+def with_document_masks(config: Config, dataset: Dataset) -> Config:
+    """The configuration whose model knows the data's end token, unless these masks are off."""
+    options = config.model.options()
+    if config.model.factory not in FACTORIES or "end_token" not in options:
+        return config
+    chosen = dataset.end_token if options["end_token"] is None else options["end_token"]
+    changes: dict[str, Any] = {"end_token": chosen if config.document_masks else None}
+    return dataclasses.replace(config, model=dataclasses.replace(config.model, **changes))
+
+
+def check_given(config: Config, described: Mapping[str, Any], written: Mapping[str, str]) -> None:
+    """Checks that the start has not replaced a value that the user gave.
+
+    Args:
+        config: the configuration with the user's changes, before it is resolved.
+        described: the description of the run that was built from it.
+        written: for each changed value, such as "model.depth", how the user wrote it.
+
+    Raises:
+        ValueError: for the first such value.
+    """
+    if config.start is None:
+        return
+    for name, word in sorted(written.items()):
+        slot, _, option = name.partition(".")
+        if slot != "model" and name != "data.vocabulary":
+            continue
+        given, used = getattr(config, slot).plain()[option or "factory"], described[slot]
+        if given not in (None, PLACEHOLDER, used.get(option or "factory")):
+            has = f"{slot}={used['factory']}"
+            has = f"{name}={used[option]!r}" if option in used else has
+            raise ValueError(
+                f"{word} ({given!r}) contradicts the start {config.start}, which has {has}: leave "
+                f"it out, since the model's config.json sets the architecture"
+            )
