@@ -43,6 +43,7 @@ _AS_BYTES = "format='raw' trains on the file's bytes"
 _AS_TEXT = "format='raw' reads the file as plain text"
 _COMPRESSED = r"(\.(gz|bz2|xz|zst|zstd))?"
 _TEXT_NAME = re.compile(rf"(?i)(?!readme\.).*\.(txt|text|md|jsonl?|ndjson|parquet){_COMPRESSED}")
+_LINES_NAME = re.compile(rf"(?i).*\.(jsonl|ndjson){_COMPRESSED}")
 _TABLE_NAME = re.compile(rf"(?i).*\.[ct]sv{_COMPRESSED}")
 _NOT_TEXT = re.compile("[\0\ud800-\udfff]")  # invalid bytes are decoded to surrogates
 
@@ -242,7 +243,9 @@ def read_documents(file: Path, stored: io.BufferedReader, reading: Reading) -> I
         head = stream.peek(HEAD)[:HEAD]
         codec = wide_encoding(head) or "utf-8-sig"
         with io.TextIOWrapper(stream, codec, errors="surrogateescape") as lines:
-            if detect and _is_json_lines(file, head, _AS_TEXT):
+            if detect and (
+                _is_json_lines(file, head, _AS_TEXT) or _LINES_NAME.fullmatch(file.name)
+            ):
                 yield from documents(_json_records(file, lines, reading.fields, _AS_TEXT))
             elif detect and _TABLE_NAME.fullmatch(file.name):
                 raise ValueError(
@@ -259,10 +262,12 @@ def _plain_documents(file: Path, lines: io.TextIOWrapper, unit: str) -> Iterator
             for block in blocks:
                 if bad := _NOT_TEXT.search(block):
                     line += block.count("\n", 0, bad.start())
-                    raise ValueError(
-                        f"{file}:{line} is not UTF-8 text: save it as UTF-8, or read token ids "
-                        f"with the data set `tokens`"
-                    )
+                    if bad[0] == "\0":
+                        raise ValueError(
+                            f"{file}:{line} holds a NUL byte: remove it, or read binary token ids "
+                            f"with the data set `tokens`"
+                        )
+                    raise ValueError(f"{file}:{line} is not UTF-8 text: save it as UTF-8")
                 line += block.count("\n")
                 yield block
 

@@ -23,7 +23,7 @@ from typing import Any
 
 import numpy as np
 
-from jaxdist import storage
+from jaxdist import formats, storage
 from jaxdist.data.corpus import Document, Reading, read_documents
 from jaxdist.data.token_shards import Shard, for_each, open_shard
 from jaxdist.data.tokenizer import COPY, Tokenizer
@@ -87,13 +87,13 @@ def open_corpus(folder: Path) -> TokenCorpus:
     """
     try:
         manifest = json.loads(storage.read(folder / MANIFEST))
-        if (version := manifest["format"]) == FORMAT:
+        if (version := manifest[formats.KEY]) == FORMAT:
             return _opened(folder, manifest)
     except (ValueError, KeyError, TypeError, FileNotFoundError) as error:
         raise ValueError(
             f"{folder} is a damaged tokenised corpus ({error}): remove it and tokenise again"
         ) from error
-    raise ValueError(f"{folder} has format {version}, which needs a newer jaxdist")
+    raise formats.NewerFormatError(f"{folder} has format {version}, which needs a newer jaxdist")
 
 
 def _opened(folder: Path, manifest: dict[str, Any]) -> TokenCorpus:
@@ -270,7 +270,7 @@ def _write(folder: Path, files: Sequence[Path], tokenizer: Tokenizer, reading: R
     for name, file in tokenizer.files.items():
         storage.write(folder / COPY / name, file.read_bytes())
     manifest = {
-        "format": FORMAT,
+        formats.KEY: FORMAT,
         "tokenizer": tokenizer.address,
         "eos_token": tokenizer.eos_token,
         "reading": dataclasses.asdict(reading),

@@ -1,5 +1,6 @@
 """A Hugging Face tokenizer: its files, its end token, and the ids of documents of any size."""
 
+import contextlib
 import hashlib
 import itertools
 import json
@@ -10,7 +11,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from jaxdist import storage
+from jaxdist import hub, storage
 from jaxdist.data.corpus import Document
 from jaxdist.names import install
 
@@ -44,44 +45,28 @@ def tokenizer_files(address: str) -> dict[str, Path]:
 
 
 def _fetch(address: str, names: Sequence[str]) -> dict[str, Path]:
-    if address.startswith("hf://"):
-        found = _from_hub(address, names)
-    else:
-        folder = storage.path("tokenizer", address)
-        if storage.is_file(folder):
-            if folder.name != _MAIN:  # the files beside it may belong to another tokenizer
-                return {_MAIN: storage.cached(folder)}
-            folder = folder.parent
-        elif storage.is_file(folder / COPY / _MAIN):
-            folder = folder / COPY
-        found = {n: storage.cached(folder / n) for n in names if storage.is_file(folder / n)}
-    if _MAIN not in found:
+    source: str | Path = address
+    if not hub.is_address(address):
+        source = storage.path("tokenizer", address)
+        if storage.is_file(source):
+            if source.name != _MAIN:  # the files beside it may belong to another tokenizer
+                return {_MAIN: storage.cached(source)}
+            source = source.parent
+        elif storage.is_file(source / COPY / _MAIN):
+            source = source / COPY
+    if (main := hub.file(source, _MAIN)) is None:
         raise ValueError(
             f"tokenizer={address!r} has no {_MAIN}: expected hf://OWNER/NAME, that file or its "
             f"folder (transformers' save_pretrained writes it for older tokenizers)"
         )
-    return found
-
-
-def _from_hub(address: str, names: Sequence[str]) -> dict[str, Path]:
-    try:
-        from huggingface_hub import errors, hf_hub_download
-    except ImportError:
-        raise ValueError(f"hf:// needs huggingface_hub: {install('hub')}") from None
-    repository, _, revision = address.removeprefix("hf://").partition("@")
+    if hub.is_address(address):  # one commit, whose cached files need no request
+        source = f"{address.partition('@')[0]}@{main.parent.name}"
     found = {}
     for name in names:
-        try:
-            found[name] = Path(hf_hub_download(repository, name, revision=revision or None))
-        except (errors.EntryNotFoundError, OSError, ValueError) as error:
-            offline = isinstance(error, errors.LocalEntryNotFoundError)
-            if isinstance(error, errors.EntryNotFoundError) and (found or not offline):
-                continue
-            reason = str(error).strip().partition("\n")[0][:200]
-            if offline:
-                reason = "it is not cached, and the hub is unreachable or does not offer it"
-            raise ValueError(f"{name} of {address!r} cannot be downloaded: {reason}") from error
-        revision = found[name].parent.name  # the commit, whose cached files need no request
+        # Offline or through a mirror, an absent optional file is reported as unreachable.
+        with contextlib.suppress(ValueError):
+            if (file := hub.file(source, name)) is not None:
+                found[name] = file
     return found
 
 

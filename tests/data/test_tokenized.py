@@ -284,7 +284,7 @@ def test_the_command_overwrites_nothing_and_leaves_nothing_after_an_error(capsys
     os.truncate("out/tokenized-00000.npy", 130)
     with pytest.raises(ValueError, match="damaged tokenised corpus"):
         load("out")
-    write("out/tokenized.json", '{"format": 2}')
+    write("out/tokenized.json", '{"jaxdist_format": 2}')
     with pytest.raises(ValueError, match="needs a newer jaxdist"):
         load("out")
 
@@ -302,7 +302,7 @@ PAIR = {"prompt": "a", "completion": "b"}
         (lines(PAIR, PAIR | {"completion": None}), {}, "a:2: 'completion' is None"),
         (lines(*[PAIR | {"completion": ""}] * 3), {}, "all its text is masked"),
         (gzip.compress(prose(30_000).encode())[:-9], {}, "damaged or incomplete"),
-        (b"\x05\x00\x07\x00" * 9, {}, "is not UTF-8 text"),
+        (b"\x05\x00\x07\x00" * 9, {}, "a:1 holds a NUL byte"),
         ("a cat", {"tokenizer": None}, "needs a tokenizer"),
         ("a cat", {"tokenizer": "missing"}, "has no tokenizer.json"),
         ("a cat", {"tokenizer": "a"}, "is not a valid tokenizer.json"),
@@ -320,6 +320,13 @@ def test_bad_input_writes_nothing(content, options, message, here):
     with pytest.raises(ValueError, match=message):
         load(write("a", content), **options)
     assert not [*here.glob("cache/jaxdist/tokens/*")]
+
+
+def test_records_and_tables_are_not_taken_for_plain_text():
+    for name, message in [("a.jsonl", "a.jsonl:1 has no object"), ("a.csv", "is a table")]:
+        with pytest.raises(ValueError, match=message):
+            load(write(name, '"the cat"\n'))
+        assert stream(load(name, format="raw")) == ids_of('"the cat"\n')
 
 
 def test_too_little_or_mixed_data():
