@@ -97,7 +97,9 @@ def _summed_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
         loss, weights, total = _softmax(_logits(x, table), y)
         d_logits = jnp.where((y == IGNORED)[..., None], 0, weights / total - _is_label(weights, y))
         d_logits = d_logits.astype(x.dtype)
-        d_head = placed(d_head + product("gte,gtv->gev", x, d_logits))
+        # The barrier keeps XLA's CPU backend from folding the transpose into a slower matmul.
+        transposed = lax.optimization_barrier(x.mT) if _platform() == "cpu" else x.mT
+        d_head = placed(d_head + product("get,gtv->gev", transposed, d_logits))
         return d_head, (loss, product("gtv,ve->gte", d_logits, table).astype(x.dtype))
 
     zeros = vary(placed(jnp.zeros((groups, *head.shape[::-1]), wide)), primals)
@@ -146,8 +148,12 @@ def _in_chunks(x: jax.Array, chunk: int | None, padding: int) -> jax.Array:
 
 def _chunk() -> int:
     """Tokens whose logits stay in a CPU's cache, or enough to keep an accelerator's units busy."""
+    return 256 if _platform() == "cpu" else 1024
+
+
+def _platform() -> str:
     device = getattr(jax.sharding.get_abstract_mesh(), "abstract_device", None)
-    return 256 if (device or jax.local_devices()[0]).platform == "cpu" else 1024
+    return (device or jax.local_devices()[0]).platform
 
 
 def _examples(number: int) -> str | None:

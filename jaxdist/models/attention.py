@@ -11,7 +11,7 @@ from jax.sharding import PartitionSpec
 
 from jaxdist.axes import inside
 from jaxdist.models import blocked_attention, splash_attention
-from jaxdist.models.kernel import call_kernel
+from jaxdist.models import kernel as kernels
 from jaxdist.trees import vary
 
 Implementation = Literal["cudnn", "splash", "blocked", "xla"]
@@ -110,8 +110,7 @@ def used(hlo: str) -> str | None:
 def _chosen(q: jax.Array, k: jax.Array, segments: jax.Array | None) -> Implementation:
     """The `implementation` for the devices of the current trace, if JAX can partition it."""
     mesh = jax.sharding.get_abstract_mesh()
-    device = getattr(mesh, "abstract_device", None) or _default_device()
-    which = implementation(device, q.dtype, q.shape[3], q.shape[1], segments is not None)
+    which = implementation(kernels.device(), q.dtype, q.shape[3], q.shape[1], segments is not None)
     if q.dtype != k.dtype:
         return "xla"
     if mesh.manual_axes:
@@ -119,11 +118,6 @@ def _chosen(q: jax.Array, k: jax.Array, segments: jax.Array | None) -> Implement
     # Outside `shard_map`, the compiler may partition the program, which it cannot do to a kernel.
     devices = jax.device_count() if which == "splash" and mesh.empty else mesh.size
     return which if devices <= 1 else "xla"
-
-
-def _default_device() -> Any:
-    chosen = jax.default_device.value
-    return jax.local_devices(backend=chosen)[0] if isinstance(chosen, str | None) else chosen
 
 
 def _plain(
@@ -180,7 +174,7 @@ def _by_kernel(
             if len(q) % devices == 0 and not (name == "tensor" and heads > 1):
                 examples += (name,)
         kernel = _sharded(kernel, tuple(sizes), examples, heads > 1)
-    return call_kernel(kernel.forward, kernel.backward, _plain, (q, k, v), segments)
+    return kernels.call_kernel(kernel.forward, kernel.backward, _plain, (q, k, v), segments)
 
 
 @functools.cache

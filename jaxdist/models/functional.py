@@ -11,7 +11,7 @@ import numpy as np
 from flax import nnx
 
 from jaxdist.checks import check_key
-from jaxdist.models import precision, scanned
+from jaxdist.models import matmul, precision, scanned
 
 Params = dict[str, Any]
 State = dict[str, Any]
@@ -101,6 +101,9 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
     module = nnx.eval_shape(lambda: make(nnx.Rngs(0)))
     if dtype is not None:
         precision.compute_in(module, dtype)
+    for _, layer in nnx.iter_modules(module):
+        if isinstance(layer, nnx.Linear) and layer.dot_general is jax.lax.dot_general:
+            layer.dot_general = matmul.dot_general
     param_keys, stream_keys, state_keys = (
         nnx.to_pure_dict(nnx.state(module, kind)) for kind in (nnx.Param, nnx.RngState, _STATE)
     )

@@ -23,6 +23,14 @@ from jax.interpreters import ad, batching, mlir
 Arrays = Sequence[jax.Array]
 
 
+def device() -> Any:
+    """The device, or a description of it, that the current trace is for."""
+    if described := getattr(jax.sharding.get_abstract_mesh(), "abstract_device", None):
+        return described
+    chosen = jax.default_device.value
+    return jax.local_devices(backend=chosen)[0] if isinstance(chosen, str | None) else chosen
+
+
 def call_kernel(
     forward: Callable[..., tuple[jax.Array, Any]],
     backward: Callable[[Any, jax.Array], Arrays],

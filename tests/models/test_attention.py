@@ -1,6 +1,7 @@
 """Attention kernels against NumPy: values, gradients, other derivatives, and every layout."""
 
 import functools
+import types
 
 import jax
 import jax.numpy as jnp
@@ -130,6 +131,20 @@ def test_an_opaque_kernel_has_every_derivative():
     found = jax.jit(lambda: derivatives(functools.partial(attention._by_kernel, opaque)))()
     for one, want in zip(found, jax.jit(lambda: derivatives(attention._plain))(), strict=True):
         np.testing.assert_allclose(one, want, rtol=1e-4, atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("platform", "dtype", "size", "length", "segments", "by"),
+    [
+        ("tpu", "float32", 20, 300, True, "splash"),
+        ("tpu", "float16", 64, 1024, False, "xla"),
+        ("tpu", "bfloat16", 512, 1024, False, "xla"),
+        ("gpu", "bfloat16", 64, 1024, True, "xla"),
+    ],
+)
+def test_the_choice_of_a_kernel(platform, dtype, size, length, segments, by):
+    device = types.SimpleNamespace(platform=platform, device_kind="NVIDIA H100")
+    assert attention.implementation(device, dtype, size, length, segments) == by
 
 
 def test_shapes_are_checked():
