@@ -76,6 +76,7 @@ def _preflight(argv: Sequence[str], given: argparse.Namespace) -> None:
 
     jax.config.update("jax_platforms", "cpu")  # the machines are not there
 
+    from jaxdist.config import language_models
     from jaxdist.preflight import preflight, target, without_data
 
     read = lambda rule: _arguments(argv, cli.load(given.config, given.parts, rule), given.config)
@@ -85,8 +86,9 @@ def _preflight(argv: Sequence[str], given: argparse.Namespace) -> None:
         machine = dataclasses.replace(machine, chip=_chip(machine.chip, arguments.chip))
         config = _placed(arguments.run, len(machine.devices), "workers" in names)
         name = given.config + (f", {rule}" if rule else "")
-        config, assumed = without_data(config, arguments.shapes)
+        config, assumed = without_data(language_models.resolved(config), arguments.shapes)
         run = _build(config, machine.devices)
+        language_models.check_given(arguments.run, run.description, {n: f"--{n}" for n in names})
         print(f"Compiling {name} for {machine.name}. {assumed or ''}".strip(), file=sys.stderr)
         options = {"saved_workers": arguments.saved_workers, "quick": arguments.quick}
         try:

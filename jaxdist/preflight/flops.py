@@ -68,6 +68,13 @@ def _operations(equation: Any) -> float | None:
         queries, keys = (variable.aval.shape for variable in equation.invars[:2])
         products = _FORWARD if "fwd" in name else _BACKWARD
         return 2 * products * math.prod(queries) * keys[-3]
+    if name == "pallas_call":  # its body runs at each point of a grid; splash skips the masked half
+        share = 0.5 if "splash" in str(params["name"]) else 1
+        return (
+            share
+            * math.prod(n for n in params["grid_mapping"].grid if isinstance(n, int))
+            * flops(params["jaxpr"])
+        )
     return None
 
 

@@ -85,7 +85,7 @@ class Program:
             as they run.
         products: matrix products and convolutions, as often as they run.
         sendings: its collectives.
-        attention: what computes attention, "cuDNN" or "XLA"; None without any.
+        attention: its attention kernel: "splash", "cuDNN", "blocked" or "XLA"; None without any.
         capacity: if the compiler refused the program for lack of memory, the bytes that it allows.
             `memory` is then a lower bound, and nothing is known of operations and collectives.
     """

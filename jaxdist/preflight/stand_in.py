@@ -102,7 +102,7 @@ def without_data(config: Config, shapes: Shapes | None = None) -> tuple[Config, 
     """
     shapes, factory, options = shapes or Shapes(), config.data.factory, config.data.options()
     shapes.check()
-    tokens, absent = factory in ("tokens", "text"), _absent(factory, options)
+    tokens, absent = factory in ("tokens", "text", "tokenized"), _absent(factory, options)
     sizes = shapes.examples or EXAMPLES, max((shapes.examples or EXAMPLES) // 16, 1)
     if tokens and shapes.input:
         raise ValueError(
@@ -116,6 +116,11 @@ def without_data(config: Config, shapes: Shapes | None = None) -> tuple[Config, 
     elif absent is None and shapes.examples is None:
         return config, None
     elif tokens:
+        if options["vocabulary"] is None:
+            raise ValueError(
+                f"{absent or '--shapes.examples replaces the data'}, so preflight needs the number "
+                f"of token ids, such as --data.vocabulary 50257"
+            )
         check_integer("length", options["length"], 1)
         check_integer("vocabulary", options["vocabulary"], 256 if factory == "text" else 2)
         shape, classes = (options["length"],), options["vocabulary"]
@@ -134,6 +139,7 @@ def without_data(config: Config, shapes: Shapes | None = None) -> tuple[Config, 
         mean=(0.5,) * channels,
         std=(0.25,) * channels,
         scale=255.0 if len(shape) > 2 else 1.0,
+        end_token=0 if factory == "tokenized" else None,  # so that document masks are compiled
     )
     assumed = (
         f"{absent or 'No data is read'}: assuming {sizes[0]:,} examples of shape {list(shape)} and "
@@ -160,6 +166,10 @@ def _known(options: Mapping[str, Any]) -> tuple[tuple[int, ...], int, tuple[int,
 def _absent(factory: str, options: Mapping[str, Any]) -> str | None:
     """Why the data cannot be read here, from the names of its files alone; None if it may be."""
     places = {k: os.fspath(x) for k, x in options.items() if isinstance(x, str | os.PathLike)}
+    if factory == "tokenized":
+        places.pop("tokenizer", None)
+        if not places.get("path"):
+            return "No data.path is given"
     if factory == "tfds":
         root = places.get("data_dir") or os.environ.get("TFDS_DATA_DIR") or "~/tensorflow_datasets"
         places = {"data_dir": os.path.join(root, options["name"].split(":")[0].split("/")[0])}

@@ -10,6 +10,7 @@ from typing import Any
 import jax
 
 from jaxdist.names import install
+from jaxdist.training.throughput import PEAK_FLOPS
 
 GIB = 2**30
 GPU_SHARE = 0.75
@@ -40,10 +41,10 @@ class Chip:
 
 
 CHIPS = {
-    "v5e": Chip(16_909_334_528, 197e12, 819e9, 1600e9 / 8, 25e9 / 8),
-    "v5p": Chip(102_803_437_568, 459e12, 2765e9, 4800e9 / 8, 50e9 / 8),
-    "v6e": Chip(33_550_235_648, 918e12, 1640e9, 3200e9 / 8, 100e9 / 8),
-    "h100": Chip(int(GPU_SHARE * 84_978_434_048), 989e12, 3350e9, 450e9, 400e9 / 8),
+    "v5e": Chip(16_909_334_528, PEAK_FLOPS["v5e"], 819e9, 1600e9 / 8, 25e9 / 8),
+    "v5p": Chip(102_803_437_568, PEAK_FLOPS["v5p"], 2765e9, 4800e9 / 8, 50e9 / 8),
+    "v6e": Chip(33_550_235_648, PEAK_FLOPS["v6e"], 1640e9, 3200e9 / 8, 100e9 / 8),
+    "h100": Chip(int(GPU_SHARE * 84_978_434_048), PEAK_FLOPS["h100"], 3350e9, 450e9, 400e9 / 8),
 }
 """From the pages "TPU v5e", "TPU v5p" and "TPU v6e" of Google Cloud's documentation (the network of
 a pod over its chips) and from NVIDIA's data sheets of the H100 SXM and the DGX H100. The latencies
