@@ -32,11 +32,28 @@ def convolution(x: jax.Array, kernel: jax.Array, strides: Pair) -> jax.Array:
     image = _places(x, window, strides)
 
     def put(y, at, size):
-        block = _windows(x, at, size, window, strides) @ matrix
+        block = windows(x, at, size, window, strides) @ matrix
         return lax.dynamic_update_slice_in_dim(y, block.reshape(size, *y.shape[1:]), at, 0)
 
     y = jnp.zeros_like(x, shape=(len(x), *image, kernel.shape[-1]))
-    return _fold(put, y, len(x), _examples(y))
+    return fold(put, y, len(x), _examples(y))
+
+
+def upsampling(x: jax.Array, kernel: jax.Array, before: Pair, image: Pair) -> jax.Array:
+    """`[B, *image, D]`: a 3 x 3 convolution of x with zeros between its pixels, without the zeros.
+
+    This is the gradient of a layer with stride 2. Each 2 x 2 square of outputs comes from one 2 x 2
+    window of x. `before` is the padding before the first row and column, each 1 or 2.
+    """
+    (examples, *size, given), made = x.shape, kernel.shape[-1]
+    squares = [(n + 1) // 2 for n in image]
+    pads = [(low - 1, m + 2 - low - n, 0) for low, m, n in zip(before, squares, size, strict=True)]
+    x = lax.pad(x, jnp.zeros((), x.dtype), [(0, 0, 0), *pads, (0, 0, 0)])
+    taps = jnp.pad(kernel, [*((low - 1, 2 - low) for low in before), (0, 0), (0, 0)])
+    taps = taps.reshape(2, 2, 2, 2, given, made)[:, ::-1, :, ::-1].transpose(0, 2, 4, 1, 3, 5)
+    y = convolution(x, taps.reshape(2, 2, given, -1), (1, 1))
+    y = y.reshape(examples, *squares, 2, -1).swapaxes(2, 3)
+    return y.reshape(examples, 2 * squares[0], -1, made)[:, : image[0], : image[1]]
 
 
 def kernel_gradient(x: jax.Array, dy: jax.Array, window: Pair, strides: Pair) -> jax.Array:
@@ -45,7 +62,7 @@ def kernel_gradient(x: jax.Array, dy: jax.Array, window: Pair, strides: Pair) ->
 
     def by_product(total, at, size):
         block = _rows(lax.dynamic_slice_in_dim(dy, at, size))
-        return total + (_windows(x, at, size, window, strides).T @ block).reshape(total.shape)
+        return total + (windows(x, at, size, window, strides).T @ block).reshape(total.shape)
 
     def by_convolution(total, at, size):
         images = jnp.swapaxes(lax.dynamic_slice_in_dim(x, at, size), 0, 3)
@@ -55,8 +72,8 @@ def kernel_gradient(x: jax.Array, dy: jax.Array, window: Pair, strides: Pair) ->
 
     copied = math.prod((*dy.shape[1:3], *zero.shape[:3]))
     if x.shape[-1] * dy.shape[-1] <= NARROW or copied > COPIED:
-        return _fold(by_convolution, zero, len(x), EXAMPLES)
-    return _fold(by_product, zero, len(x), _examples(dy))
+        return fold(by_convolution, zero, len(x), EXAMPLES)
+    return fold(by_product, zero, len(x), _examples(dy))
 
 
 def _examples(y: jax.Array) -> int:
@@ -64,7 +81,7 @@ def _examples(y: jax.Array) -> int:
     return max(PIXELS, 2 * y.shape[-1]) // math.prod(y.shape[1:3])
 
 
-def _fold(step: Callable, result: jax.Array, num: int, size: int) -> jax.Array:
+def fold(step: Callable, result: jax.Array, num: int, size: int) -> jax.Array:
     """`result = step(result, first example, examples)` for blocks of at most `size`, at least 1."""
     size = min(2 ** int(math.log2(max(size, 1))), num)  # batches are powers of two
     whole, rest = divmod(num, size)
@@ -72,7 +89,7 @@ def _fold(step: Callable, result: jax.Array, num: int, size: int) -> jax.Array:
     return step(result, num - rest, rest) if rest else result
 
 
-def _windows(x: jax.Array, at: jax.Array, size: int, window: Pair, strides: Pair) -> jax.Array:
+def windows(x: jax.Array, at: jax.Array | int, size: int, window: Pair, strides: Pair) -> jax.Array:
     """`[size * h * w, window * C]`. A row of a window lies in one piece, and is copied as such."""
     channels = x.shape[-1]
     corners = np.indices((size, *_places(x, window, strides))).reshape(3, -1).T

@@ -9,6 +9,7 @@ because a function with `jax.custom_vjp` has no forward-mode derivative.
 import math
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -16,7 +17,7 @@ from jax import lax
 from jax.extend.core import Primitive
 from jax.interpreters import ad, batching, mlir
 
-from jaxdist.models import blocked
+from jaxdist.models import blocked, winograd
 from jaxdist.trees import vary
 
 CACHED = 2**18
@@ -26,7 +27,7 @@ WINDOW = 7 * 7
 
 
 def convolve(
-    x: jax.Array, kernel: jax.Array, strides, padding, *, precision=None, **options
+    x: jax.Array, kernel: jax.Array, strides, padding, *, precision=None, fast=False, **options
 ) -> jax.Array:
     """`lax.conv_general_dilated` as `nnx.Conv` calls it, for one group of channels.
 
@@ -39,6 +40,8 @@ def convolve(
         strides: an integer for each dimension of space.
         padding: "SAME", "VALID", or a pair (low, high) for each dimension of space.
         precision: as in `lax.conv_general_dilated`.
+        fast: allows Winograd's algorithm, whose rounding does not suit a layer before a max-pool
+            (see `winograd`).
         **options: of the others only the dilations count.
 
     Returns:
@@ -51,10 +54,15 @@ def convolve(
     if isinstance(padding, str):
         window = _spread(kernel.shape[:-2], dilations[1])
         padding = lax.padtype_to_pads(x.shape[1:-1], window, strides, padding)
-    return _convolve(x, kernel, strides, padding, dilations[0], dilations[1], precision)
+    return _convolve(x, kernel, strides, padding, dilations[0], dilations[1], precision, fast)
 
 
-def _convolve(x, kernel, strides, padding, lhs_dilation, rhs_dilation, precision):
+def convolve_fast(*args: Any, **options: Any) -> jax.Array:
+    """`convolve` with `fast=True`."""
+    return convolve(*args, fast=True, **options)
+
+
+def _convolve(x, kernel, strides, padding, lhs_dilation, rhs_dilation, precision, fast):
     return _primitive.bind(
         vary(x, kernel),
         vary(kernel, x),
@@ -63,10 +71,12 @@ def _convolve(x, kernel, strides, padding, lhs_dilation, rhs_dilation, precision
         lhs_dilation=tuple(lhs_dilation),
         rhs_dilation=tuple(rhs_dilation),
         precision=precision,
+        fast=fast,
     )
 
 
-def _plain(x, kernel, *, strides, padding, **options):
+def _plain(x, kernel, *, strides, padding, fast, **options):
+    del fast
     space = "XYZ"[: len(strides)]
     numbers = (f"N{space}C", f"{space}IO", f"N{space}C")
     return lax.conv_general_dilated(
@@ -84,12 +94,23 @@ def _in_blocks(x, kernel, **options):
     copied = image * window * x.shape[-1]
     large = x.size + kernel.size + y.size > CACHED
     thin = y.shape[-1] < 8 and len(x) * copied > CACHED  # XLA's slowest
+    fast = options["fast"] and large
+    if x.dtype == jnp.float32 and options["lhs_dilation"] == (2, 2) and large:
+        before = [low for low, _ in options["padding"]]
+        usual = (*kernel.shape[:2], *strides, *dilation) == (3, 3, 1, 1, 1, 1)
+        if usual and {*before} <= {1, 2} and y.size and copied <= 9 * blocked.COPIED:
+            return blocked.upsampling(x, kernel, before, y.shape[1:3])
     if x.dtype == jnp.float32 and options["lhs_dilation"] == (1, 1) and x.size and y.size:
         if image <= WINDOW < window and strides == (1, 1) and large:
             x, dy = pad(jnp.swapaxes(x, 0, 3)), jnp.moveaxis(kernel, 2, 0)
+            if fast and winograd.applies(dy.shape, (*y.shape[1:3], len(y), y.shape[3]), dilation):
+                return jnp.moveaxis(winograd.kernel_gradient(x, dy), 2, 0)
             return jnp.moveaxis(blocked.kernel_gradient(x, dy, y.shape[1:3], dilation), 2, 0)
+        if fast and dilation == (1, 1) and winograd.applies(y.shape, kernel.shape, strides):
+            return winograd.convolution(pad(x), kernel)
         fits = 1 < window <= WINDOW and copied <= blocked.COPIED
-        if fits and dilation == (1, 1) and (thin or (large and x.shape[-1] >= 8)):
+        deep = x.shape[-1] >= (3 if y.shape[-1] <= 16 else 8)
+        if fits and dilation == (1, 1) and (thin or (large and deep)):
             return blocked.convolution(pad(x), kernel, strides)
     return _plain(x, kernel, **options)
 
@@ -110,7 +131,7 @@ def _spread(sizes, dilation):
     return [(n - 1) * d + 1 if n else 0 for n, d in zip(sizes, dilation, strict=True)]
 
 
-def _transpose_x(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dilation, precision):
+def _transpose_x(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dilation, **options):
     """The cotangent of x: the kernel turned round on dy, of which the strides are the dilation."""
     n = _spread(x.aval.shape[1:-1], lhs_dilation)
     k = _spread(kernel.shape[:-2], rhs_dilation)
@@ -119,10 +140,10 @@ def _transpose_x(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dilation,
     after = [n + k - 1 - m - b for n, k, m, b in zip(n, k, m, before, strict=True)]
     turned = jnp.swapaxes(lax.rev(kernel, range(len(strides))), -1, -2)
     pads = zip(before, after, strict=True)
-    return _convolve(dy, turned, lhs_dilation, pads, strides, rhs_dilation, precision)
+    return _convolve(dy, turned, lhs_dilation, pads, strides, rhs_dilation, **options)
 
 
-def _transpose_kernel(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dilation, precision):
+def _transpose_kernel(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dilation, **options):
     """The cotangent of the kernel: dy as the window on x, with channels and examples exchanged."""
     n = _spread(x.shape[1:-1], lhs_dilation)
     k = _spread(kernel.aval.shape[:-2], rhs_dilation)
@@ -130,7 +151,7 @@ def _transpose_kernel(dy, x, kernel, *, strides, padding, lhs_dilation, rhs_dila
     pads = [(p[0], m - n + k - 1 - p[0]) for n, k, m, p in zip(n, k, m, padding, strict=True)]
     window = jnp.moveaxis(dy, 0, -2)
     result = _convolve(
-        jnp.swapaxes(x, 0, -1), window, rhs_dilation, pads, lhs_dilation, strides, precision
+        jnp.swapaxes(x, 0, -1), window, rhs_dilation, pads, lhs_dilation, strides, **options
     )
     return jnp.moveaxis(result, 0, -2)
 
