@@ -1,4 +1,4 @@
-"""What one GPU does with it all: `python -m experiments.bench.accelerator [--seconds 480]`.
+"""One GPU or TPU against its limits: `python -m experiments.bench.accelerator [--seconds 480]`.
 
 Every row is the median of some rounds in which the sides take turns, each with so many steps in
 flight that a round takes a fifth of a second, after all were compiled and run:
@@ -13,6 +13,13 @@ flight that a round takes a fifth of a second, after all were compiled and run:
     resnet18,    a training step in PyTorch, as it is and through torch.compile, over ours, from the
     transformer  same parameters on the same data, in float32 (TF32 products) and bfloat16; the
                  last line has the losses of both after two steps
+    models       the workloads of the benchmark `models` on one device: the time of their FLOPs as
+                 square matmuls, and of eager PyTorch, over ours
+    diloco       a step of the whole trainer in the benchmark `diloco`, in one process on up to two
+                 devices, by its own log, and then the time of the matmuls over it; the last line
+                 has its tokens per second and, where the peak is known, its MFU
+
+PyTorch is compared on GPUs only; on a TPU the other sides run.
 
 What there was no time for, what failed (then the status is 1) and what is not installed is named.
 `--tiny` does the same in a size that any CPU manages, without torch.compile: to try the command;
@@ -41,7 +48,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Prints the table."""
     parser = argparse.ArgumentParser(
         prog="python -m experiments.bench.accelerator",
-        description="Syncs, steps and Hessian products on one GPU, against its limits and PyTorch.",
+        description="Syncs, steps and Hessian products on a GPU or TPU, against their limits.",
     )
     parser.add_argument("--seconds", type=POSITIVE, default=480, help="begin nothing after these")
     parser.add_argument("--parts", nargs="+", default=[*PARTS], choices=PARTS)

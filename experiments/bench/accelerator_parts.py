@@ -3,26 +3,32 @@
 import contextlib
 import dataclasses
 import functools
+import json
 import math
 import statistics
+import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
-from experiments.bench import common, lpf
+from experiments.bench import common, diloco, lpf, matmuls, models
 from experiments.bench.torch_steps import TorchSteps
 from jaxdist import Workers, rules, sharpness
+from jaxdist.config import build
 from jaxdist.data import Dataset, TokenSource, digits, normalize
 from jaxdist.models import MODELS, PRECISIONS
 from jaxdist.steps import at_step
 from jaxdist.tasks import classification, language_model
-from jaxdist.training import Run
+from jaxdist.training import Run, train
+from jaxdist.training.state import initial_model
 
-PARTS = ("sync", "workers", "flatness", "hessian", "resnet18", "transformer")
+PARTS = ("sync", "workers", "flatness", "hessian", "resnet18", "transformer", "models", "diloco")
+TF32_APART = 0.2  # between two gradients whose products round their factors to 10 bits
 PRODUCTS = 20
 SAME, APART = 2, 0.1  # steps after which both sides' losses agree, and to what part of them
 W, PERIOD = common.WORKERS, common.PERIOD
@@ -45,6 +51,7 @@ class Size:
         tokens: (sequences, their length, vocabulary) in a batch of the Transformer.
         transformer: its options.
         compiled: whether PyTorch's steps are compiled as well.
+        tiny: whether the workloads of `models` and `diloco` are tiny.
     """
 
     seconds: float
@@ -57,6 +64,7 @@ class Size:
     tokens: tuple[int, int, int]
     transformer: Mapping[str, int]
     compiled: bool
+    tiny: bool
 
 
 FULL = Size(
@@ -70,6 +78,7 @@ FULL = Size(
     tokens=(8, 512, 8192),
     transformer={"width": 768, "depth": 8, "heads": 12},
     compiled=True,
+    tiny=False,
 )
 TINY = Size(
     seconds=0.0,
@@ -82,6 +91,7 @@ TINY = Size(
     tokens=(2, 8, 16),
     transformer={"width": 8, "depth": 1, "heads": 2},
     compiled=False,
+    tiny=True,
 )
 
 
@@ -111,6 +121,9 @@ class Bench:
             elif part in ("resnet18", "transformer"):
                 for precision in reversed(PRECISIONS):
                     yield part, f"{part} {precision}", partial(self.model, part, precision)
+            elif part == "models":
+                for name in models.WORKLOADS:
+                    yield part, name, partial(self.workload, name)
             else:
                 yield part, part, getattr(self, part)
 
@@ -203,12 +216,54 @@ class Bench:
                     sides[f"{label}, torch.compile"] = partial(torch.steps, compiled=True)
             self._compare({f"{label}, ours": ours} | sides)
 
+    def workload(self, name: str) -> None:
+        """A workload of the benchmark `models` on one device, against its limit and PyTorch."""
+        workload, device = models.WORKLOADS[name], jax.devices()[:1]
+        subject = models.Subject(workload.tiny() if self.size.tiny else workload)
+        ours, result = subject.ours(device)
+        sides = {f"{name}, ours": ours, f"{name}, matmuls": matmuls.limit(subject.flops, device)}
+        with contextlib.ExitStack() as stack:
+            try:
+                torch = stack.enter_context(subject.in_torch(_torch_device()))
+            except ValueError as missing:
+                self.left_out["PyTorch"] = str(missing)
+            else:
+                self.facts["torch"] = torch.version
+                sides[f"{name}, PyTorch"] = theirs = subject.theirs(torch)
+                theirs(1)
+                tolerance = workload.tolerance if _torch_device() == "cpu" else TF32_APART
+                difference = models.check_same(result, torch.result(), tolerance)
+                self.facts.setdefault("differences", {})[name] = f"{difference:.1e}"
+            self._compare(sides)
+
+    def diloco(self) -> None:
+        """The whole trainer of the benchmark `diloco` in this process, against its limit."""
+        workload = diloco.WORKLOAD.tiny() if self.size.tiny else diloco.WORKLOAD
+        devices = jax.devices()[: diloco.WORKERS]
+        with tempfile.TemporaryDirectory(prefix="bench_diloco_") as name:
+            diloco.write_tokens(folder := Path(name), workload)
+            periods = 1 + 4 * self.size.rounds
+            run = build(diloco.configuration(folder, workload, PERIOD, periods), devices=devices)
+            train(run, folder / "run", progress=False)
+            lines = (folder / "run" / "metrics.jsonl").read_text().splitlines()
+        timed = [line for line in map(json.loads, lines) if line.get("tokens_per_second")][1:]
+        seconds = [1 / line["steps_per_second"] for line in timed]
+        self.facts["diloco"] = {
+            key: statistics.median(line[key] for line in timed)
+            for key in ("tokens_per_second", "mfu")
+            if key in timed[0]
+        }
+        flops = matmuls.transformer_gradient(common.named(initial_model(run)[0]), *workload.batch)
+        limit = self._time({"limit": matmuls.limit(flops, devices)})["limit"]
+        self._add("diloco, ours", seconds, None, "")
+        ratios = [each / statistics.median(seconds) for each in limit]
+        self._add("diloco, matmuls", limit, ratios, "diloco, ours")
+
     def _in_torch(self, name: str, precision: str, ours: common.Stepper) -> Callable:
         x, y = (part[:, 0] for part in ours.data())
         heads = {"heads": self.size.transformer["heads"]} if name == "transformer" else {}
-        device = "cpu" if jax.default_backend() == "cpu" else "cuda"
         arrays = ours.weights()[0] | ours.statistics()
-        setting = {"device": device, "precision": precision, **common.SGD, **heads}
+        setting = {"device": _torch_device(), "precision": precision, **common.SGD, **heads}
         return partial(TorchSteps, name, arrays, x, y, **setting)
 
     def _stepper(self, run: Run) -> common.Stepper:
@@ -281,6 +336,11 @@ def parameters(layers: int, width: int) -> dict[str, dict[str, np.ndarray]]:
     rng = np.random.default_rng(0)
     draw = lambda *shape: rng.standard_normal((W, *shape), np.float32)
     return {f"layer{i}": {"kernel": draw(width, width), "bias": draw(width)} for i in range(layers)}
+
+
+def _torch_device() -> str:
+    """Where PyTorch must run to be compared. On a TPU host it finds no CUDA, and is left out."""
+    return "cpu" if jax.default_backend() == "cpu" else "cuda"
 
 
 def _a_step(side: Side, steps: int, times: int) -> float:

@@ -15,11 +15,9 @@ from jax import lax
 from jax.sharding import NamedSharding
 from jax.sharding import PartitionSpec as P
 
-from experiments.bench import common
+from experiments.bench import common, matmuls
 from jaxdist.collectives import Axis
 from jaxdist.preflight.flops import flops
-
-SIDE = 256
 
 
 class ByHand:
@@ -86,11 +84,7 @@ class ByHand:
         x, y = self._batches[0]
         one = [np.asarray(a)[0] for a in (x, y)]
         needed = flops(jax.make_jaxpr(jax.grad(_loss))(self.weights()[0], *one))
-        times = round(needed / (2 * SIDE**3))
-        power = lambda a: lax.fori_loop(0, times, lambda _, b: b @ a, a, unroll=True)
-        program = jax.jit(jax.shard_map(power, mesh=x.sharding.mesh, out_specs=P("worker")))
-        means = np.full((len(x) * SIDE, SIDE), 1 / SIDE, np.float32)  # their own square
-        return common.repeated(program, jax.device_put(means, x.sharding))
+        return matmuls.limit(len(x) * needed, [*x.sharding.mesh.devices.flat])
 
     def weights(self) -> list[dict[str, np.ndarray]]:
         """The parameters of each worker by name."""

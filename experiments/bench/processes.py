@@ -68,6 +68,14 @@ class Standby:
         return answers
 
 
+def pinned(rank: int, num: int) -> list[str]:
+    """The words before a command that give one of `num` processes its own share of the cores."""
+    cores = sorted(os.sched_getaffinity(0))
+    share = max(1, len(cores) // num)
+    own = cores[rank * share % len(cores) :][:share]
+    return ["taskset", "--cpu-list", ",".join(map(str, own))]
+
+
 def free_port() -> int:
     """A port of this machine that nobody uses."""
     with socket.socket() as probe:

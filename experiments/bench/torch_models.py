@@ -1,6 +1,6 @@
-"""The library's `cnn` and `mlp` in PyTorch, for its peers; what imports this has torch."""
+"""The library's models in PyTorch, for its peers; what imports this has torch."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import numpy as np
 import torch
@@ -49,6 +49,84 @@ def arrays(network: Network) -> dict[str, np.ndarray]:
         found[f"{name}/kernel"] = _swap(layer.weight.detach().numpy(), to_torch=False)
         found[f"{name}/bias"] = layer.bias.detach().numpy()
     return found
+
+
+def resnet(arrays: Mapping[str, torch.Tensor]) -> Callable:
+    """ResNet-18 with the small stem or ResNet-20, as a function of images and the mode."""
+    depth = len({name.split("/")[1] for name in arrays if name.startswith("blocks/")})
+
+    def normalized(x, name, training, stride=1):
+        get = lambda part: arrays[f"{name}/{part}"]
+        kernel = get("conv/kernel")
+        x = functional.conv2d(x, kernel, stride=stride, padding=kernel.shape[-1] // 2)
+        mean, var, scale, bias = (get(f"norm/{part}") for part in ("mean", "var", "scale", "bias"))
+        return functional.batch_norm(x, mean, var, scale, bias, training=training)
+
+    def logits(x, training=True):
+        x = functional.relu_(normalized(x, "stem", training))
+        for block in range(depth):
+            name = f"blocks/{block}"
+            added = len(arrays[f"{name}/body/0/conv/kernel"]) - x.shape[1]
+            y = functional.relu_(normalized(x, f"{name}/body/0", training, 2 if added else 1))
+            y = normalized(y, f"{name}/body/1", training)
+            if f"{name}/shortcut/conv/kernel" in arrays:
+                x = normalized(x, f"{name}/shortcut", training, 2)
+            elif added:
+                x = functional.pad(x[:, :, ::2, ::2], (0, 0, 0, 0, 0, added))
+            x = functional.relu_(y.add_(x))
+        return functional.linear(x.mean((2, 3)), arrays["head/kernel"], arrays["head/bias"])
+
+    return logits
+
+
+def transformer(arrays: Mapping[str, torch.Tensor], *, heads: int) -> Callable:
+    """The Transformer with learned positions and a tied head, as a function of tokens."""
+    depth = len({name.split("/")[1] for name in arrays if name.startswith("blocks/")})
+    embedding, positions = arrays["embed/embedding"], arrays["positions/embedding"]
+
+    def dense(x, name):
+        return functional.linear(x, arrays[f"{name}/kernel"], arrays[f"{name}/bias"])
+
+    def norm(x, name):
+        return functional.layer_norm(
+            x, x.shape[-1:], arrays[f"{name}/scale"], arrays[f"{name}/bias"]
+        )
+
+    def attention(x, name):
+        qkv = dense(x, f"{name}/qkv_by_head").unflatten(-1, (heads, 3, -1))
+        q, k, v = (part.transpose(1, 2) for part in qkv.unbind(3))
+        x = functional.scaled_dot_product_attention(q, k, v, is_causal=True)
+        return dense(x.transpose(1, 2).flatten(2), f"{name}/out")
+
+    def logits(tokens):
+        x = functional.embedding(tokens, embedding) + positions[: tokens.shape[1]]
+        for block in range(depth):
+            name = f"blocks/{block}"
+            x = x + attention(norm(x, f"{name}/norm1"), name)
+            y = functional.gelu(dense(norm(x, f"{name}/norm2"), f"{name}/up"), approximate="tanh")
+            x = x + dense(y, f"{name}/down")
+        return functional.linear(norm(x, "norm"), embedding)
+
+    return logits
+
+
+MODELS: dict[str, Callable] = {"resnet18": resnet, "resnet20": resnet, "transformer": transformer}
+
+
+def leaves(start: Mapping[str, np.ndarray], device: str = "cpu") -> dict[str, torch.Tensor]:
+    """JAX's arrays as `MODELS` take them; all but the running statistics require gradients."""
+    found = {}
+    for name, array in start.items():
+        x = torch.from_numpy(_swap(array, to_torch=True) if name.endswith("kernel") else array)
+        x = x.to(memory_format=torch.channels_last) if x.ndim == 4 else x
+        found[name] = x.to(device).requires_grad_(not name.endswith(("mean", "var")))
+    return found
+
+
+def from_torch(tensors: Mapping[str, torch.Tensor]) -> dict[str, np.ndarray]:
+    """The inverse of `leaves`."""
+    found = {name: x.detach().cpu().numpy() for name, x in tensors.items()}
+    return {k: _swap(x, to_torch=False) if k.endswith("kernel") else x for k, x in found.items()}
 
 
 def _swap(kernel: np.ndarray, *, to_torch: bool) -> np.ndarray:

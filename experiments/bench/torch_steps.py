@@ -1,4 +1,4 @@
-"""Steps of ResNet-18 and of the Transformer in PyTorch: the peer of the accelerator benchmark.
+"""Steps of ResNets and the Transformer in PyTorch: the peer of `accelerator` and `models`.
 
 The usual ways to be fast: channels_last, autocast for bfloat16, the fused optimizer, the fused
 attention, cuDNN's own choice of algorithms, and once all that again through `torch.compile`. As
@@ -9,25 +9,26 @@ it imports torch.
 import json
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from experiments.bench.torch_process import TorchProcess
+from jaxdist.launch.allocator import keep_freed_memory
 
 
 class TorchSteps(TorchProcess):
     """SGD of one worker with Nesterov momentum.
 
     Args:
-        model: one of `MODELS`.
+        model: one of `torch_models.MODELS`.
         arrays: parameters and running statistics by name, in JAX's layouts.
         x: images, float32 `[batches, B, H, W, C]`, or tokens `[batches, B, T]`.
         y: labels `[batches, B]`, or the tokens after x.
         **setting: "device", "precision" ("float32" or "bf16"), "heads" of the Transformer,
-            and "learning_rate" and "momentum".
+            "learning_rate", "momentum" and, on a CPU, "threads" (default 1).
 
     Raises:
         ValueError: if torch is not installed, or does not find the device.
@@ -57,6 +58,15 @@ class TorchSteps(TorchProcess):
         """Takes `steps` steps; the seconds that took, as that process measures them."""
         return self("run", steps=steps, compiled=compiled)["seconds"]
 
+    def compute(self, times: int, *, gradient: bool, parts: int = 1) -> float:
+        """Computes the first batch's gradient or logits, without a step; the seconds that took."""
+        return self("compute", times=times, gradient=gradient, parts=parts)["seconds"]
+
+    def result(self) -> dict[str, np.ndarray]:
+        """What was last computed: "logits", or the gradients by name in JAX's layouts."""
+        self("result")
+        return dict(np.load(self.folder / "result.npz"))
+
     def cannot_compile(self) -> str:
         """Compiles the step; what stands in the way, or ""."""
         return self("compile")["error"]
@@ -78,12 +88,15 @@ class Steps:
         precision: str,
         learning_rate: float,
         momentum: float,
+        threads: int = 1,
         **options: Any,
     ):
         import torch
 
+        from experiments.bench.torch_models import MODELS, leaves
+
         if device == "cpu":
-            torch.set_num_threads(1)  # so small, threads only wait for each other
+            torch.set_num_threads(threads)
         else:
             torch.set_float32_matmul_precision("high")
         torch.backends.cudnn.benchmark = True
@@ -96,12 +109,12 @@ class Steps:
             x = x.permute(0, 1, 4, 2, 3)  # each batch is channels_last
         labels = to_device(data["labels"].astype(np.int64))
         self._batches = list(zip(x, labels, strict=True))
-        arrays = {k: _to_torch(k, a).to(device) for k, a in np.load(folder / "arrays.npz").items()}
-        params = [a.requires_grad_() for k, a in arrays.items() if not k.endswith(("mean", "var"))]
+        arrays = leaves(np.load(folder / "arrays.npz"), device)
+        self._params = {name: a for name, a in arrays.items() if a.requires_grad}
         self._optimizer = torch.optim.SGD(
-            params, lr=learning_rate, momentum=momentum, nesterov=True, fused=True
+            self._params.values(), lr=learning_rate, momentum=momentum, nesterov=True, fused=True
         )
-        logits = MODELS[model](arrays, **options)
+        self._logits = logits = MODELS[model](arrays, **options)
 
         def objective(x, y):
             return torch.nn.functional.cross_entropy(logits(x).flatten(0, -2), y.flatten())
@@ -129,74 +142,39 @@ class Steps:
             torch.cuda.synchronize()
         return time.perf_counter() - began
 
+    def compute(self, times: int, gradient: bool, parts: int) -> float:
+        """The gradient over equal parts of the first batch, or its logits in evaluation mode."""
+        import torch
+
+        x, y = self._batches[0]
+        began = time.perf_counter()
+        for _ in range(times):
+            if gradient:
+                self._optimizer.zero_grad()
+                for part in zip(x.chunk(parts), y.chunk(parts), strict=True):
+                    (self._objectives[False](*part) / parts).backward()
+                self._result = {name: a.grad for name, a in self._params.items()}
+            else:
+                with torch.inference_mode():
+                    self._result = {"logits": self._logits(x, training=False)}
+        if self._device == "cuda":
+            torch.cuda.synchronize()
+        return time.perf_counter() - began
+
+    def result(self) -> dict[str, np.ndarray]:
+        """What `compute` last gave, in JAX's layouts."""
+        from experiments.bench.torch_models import from_torch
+
+        return from_torch(self._result)
+
     def loss(self) -> float:
         """The loss of the last step."""
         return self._loss.item()
 
 
-def resnet18(arrays: Mapping[str, Any]) -> Callable:
-    """ResNet-18 with the small stem in training mode, as a function of images."""
-    from torch.nn import functional
-
-    def normalized(x, name, stride=1):
-        get = lambda part: arrays[f"{name}/{part}"]
-        kernel = get("conv/kernel")
-        x = functional.conv2d(x, kernel, stride=stride, padding=kernel.shape[-1] // 2)
-        mean, var, scale, bias = (get(f"norm/{part}") for part in ("mean", "var", "scale", "bias"))
-        return functional.batch_norm(x, mean, var, scale, bias, training=True)
-
-    def logits(x):
-        x = functional.relu(normalized(x, "stem"))
-        for block in range(8):
-            name, stride = f"blocks/{block}", 2 if block in (2, 4, 6) else 1
-            y = functional.relu(normalized(x, f"{name}/body/0", stride))
-            y = normalized(y, f"{name}/body/1")
-            if stride == 2:
-                x = normalized(x, f"{name}/shortcut", stride)
-            x = functional.relu(x + y)
-        return functional.linear(x.mean((2, 3)), arrays["head/kernel"], arrays["head/bias"])
-
-    return logits
-
-
-def transformer(arrays: Mapping[str, Any], *, heads: int) -> Callable:
-    """The Transformer with learned positions and a tied head, as a function of tokens."""
-    from torch.nn import functional
-
-    depth = len({name.split("/")[1] for name in arrays if name.startswith("blocks/")})
-    embedding, positions = arrays["embed/embedding"], arrays["positions/embedding"]
-
-    def dense(x, name):
-        return functional.linear(x, arrays[f"{name}/kernel"], arrays[f"{name}/bias"])
-
-    def norm(x, name):
-        return functional.layer_norm(
-            x, x.shape[-1:], arrays[f"{name}/scale"], arrays[f"{name}/bias"]
-        )
-
-    def attention(x, name):
-        qkv = dense(x, f"{name}/qkv_by_head").unflatten(-1, (heads, 3, -1))
-        q, k, v = (part.transpose(1, 2) for part in qkv.unbind(3))
-        x = functional.scaled_dot_product_attention(q, k, v, is_causal=True)
-        return dense(x.transpose(1, 2).flatten(2), f"{name}/out")
-
-    def logits(tokens):
-        x = functional.embedding(tokens, embedding) + positions[: tokens.shape[1]]
-        for block in range(depth):
-            name = f"blocks/{block}"
-            x = x + attention(norm(x, f"{name}/norm1"), name)
-            y = functional.gelu(dense(norm(x, f"{name}/norm2"), f"{name}/up"), approximate="tanh")
-            x = x + dense(y, f"{name}/down")
-        return functional.linear(norm(x, "norm"), embedding)
-
-    return logits
-
-
-MODELS: dict[str, Callable] = {"resnet18": resnet18, "transformer": transformer}
-
-
 def main(folder: Path) -> None:
     """Answers the requests on standard input until it is closed."""
+    keep_freed_memory()  # only on a CPU, as on our side
     import torch
 
     steps, answer = None, {}
@@ -210,6 +188,11 @@ def main(folder: Path) -> None:
                 answer = {"version": torch.__version__}
         elif request == "run":
             answer = {"seconds": steps.run(**options)}
+        elif request == "compute":
+            answer = {"seconds": steps.compute(**options)}
+        elif request == "result":
+            np.savez(folder / "result.npz", **steps.result())
+            answer = {}
         elif request == "compile":
             answer = {"error": ""}
             try:
@@ -219,15 +202,6 @@ def main(folder: Path) -> None:
         else:
             answer = {"loss": steps.loss()}
         print(json.dumps(answer), flush=True)
-
-
-def _to_torch(name: str, array: np.ndarray) -> Any:
-    import torch
-
-    if array.ndim == 4:
-        kernel = torch.from_numpy(np.ascontiguousarray(array.transpose(3, 2, 0, 1)))
-        return kernel.to(memory_format=torch.channels_last)
-    return torch.from_numpy(np.ascontiguousarray(array.T if name.endswith("kernel") else array))
 
 
 if __name__ == "__main__":

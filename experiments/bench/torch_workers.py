@@ -1,13 +1,14 @@
-"""MGRAWA and D-PSGD written plainly in PyTorch: the peers of the throughput benchmarks.
+"""MGRAWA, D-PSGD and DiLoCo written plainly in PyTorch: the peers of the throughput benchmarks.
 
 Eight (or W) processes with one thread each, gloo between them, the usual ways to be fast on a CPU:
 channels_last, in-place ReLU, the fused optimizer, multi-tensor operations, and messages of all
-parameters as one array: an all-reduce a sync for MGRAWA, and for D-PSGD one message to and from
-each neighbour a step. The file is also what those processes run; only they import torch.
+parameters as one array: an all-reduce a sync for MGRAWA and DiLoCo, and for D-PSGD one message to
+and from each neighbour a step. The file is also what those processes run; only they import torch.
 """
 
 import importlib.util
 import json
+import os
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -23,10 +24,15 @@ class TorchSide:
     Args:
         start: the parameters that all workers start from, by name as "conv1/kernel", in JAX's
             layouts (HWIO, and [in, out]).
-        images: float32 `[batches, W, B, H, W, C]`; step t uses batch t modulo their number.
-        labels: integers `[batches, W, B]`.
-        sgd: "learning_rate" and "momentum" (Nesterov's).
+        images: float32 `[batches, W, B, H, W, C]`, or tokens `[batches, W, B, T]`; step t uses
+            batch t modulo their number.
+        labels: integers `[batches, W, B]`, or the next tokens.
         rule: one of `RULES`.
+        sgd: "learning_rate" and "momentum" (Nesterov's).
+        adamw: "learning_rate", "b1", "b2" and "weight_decay", instead of `sgd`.
+        heads: the attention heads, if the model is the Transformer.
+        pinned: gives each process its own share of the cores, a thread on each, and the allocator
+            setting of the `jaxdist` commands.
         **hyper: its hyper-parameters.
 
     Raises:
@@ -39,8 +45,11 @@ class TorchSide:
         images: np.ndarray,
         labels: np.ndarray,
         *,
-        sgd: Mapping[str, float],
         rule: str,
+        sgd: Mapping[str, float] | None = None,
+        adamw: Mapping[str, float] | None = None,
+        heads: int | None = None,
+        pinned: bool = False,
         **hyper: Any,
     ):
         if importlib.util.find_spec("torch") is None:
@@ -51,14 +60,18 @@ class TorchSide:
         num = images.shape[1]
         for rank in range(num):
             np.savez(folder / f"data{rank}.npz", images=images[:, rank], labels=labels[:, rank])
-        setting = {"sgd": dict(sgd), "rule": rule, "hyper": hyper}
+        setting = {"sgd": sgd, "adamw": adamw, "heads": heads, "rule": rule, "hyper": hyper}
+        setting["pinned"] = self._pinned = pinned
         command = [sys.executable, __file__, str(folder), str(num), json.dumps(setting)]
         self._commands = [[*command, str(rank)] for rank in range(num)]
 
     def __enter__(self) -> "TorchSide":
-        from experiments.bench.processes import Standby  # not in the processes: they are this file
+        from experiments.bench.processes import Standby, pinned  # not in the processes
 
-        self._processes = Standby(self._commands).__enter__()
+        num = len(self._commands)
+        before = lambda rank: pinned(rank, num) if self._pinned else []
+        commands = [[*before(rank), *command] for rank, command in enumerate(self._commands)]
+        self._processes = Standby(commands).__enter__()
         self.run = self._processes.run
         return self
 
@@ -79,30 +92,42 @@ class TorchSide:
 
 def worker(folder: Path, num: int, setting: Mapping[str, Any], rank: int) -> None:
     """One worker: answers the requests on standard input until it is closed."""
+    if setting["pinned"]:
+        from jaxdist.launch.allocator import keep_freed_memory
+
+        keep_freed_memory()
+    if sys.platform == "linux":
+        os.environ["GLOO_SOCKET_IFNAME"] = "lo"  # gloo's own choice is the host name's address
     import torch
     import torch.distributed as dist
     from torch.nn import functional
-    from torch_models import Network, arrays  # beside this file
+    from torch_models import Network, arrays, from_torch, leaves, transformer  # beside this file
 
-    torch.set_num_threads(1)
+    torch.set_num_threads(len(os.sched_getaffinity(0)) if setting["pinned"] else 1)
     where = f"file://{folder / 'rendezvous'}"
     dist.init_process_group("gloo", init_method=where, rank=rank, world_size=num)
     data = np.load(folder / f"data{rank}.npz")
-    images = [
-        torch.from_numpy(x).permute(0, 3, 1, 2).contiguous(memory_format=torch.channels_last)
-        for x in data["images"]
-    ]
     labels = list(torch.from_numpy(data["labels"].astype(np.int64)))
-
-    network = Network(dict(np.load(folder / "start.npz")))
-    params = list(network.parameters())
-    optimizer = torch.optim.SGD(
-        params,
-        lr=setting["sgd"]["learning_rate"],
-        momentum=setting["sgd"]["momentum"],
-        nesterov=True,
-        fused=True,
-    )
+    start = dict(np.load(folder / "start.npz"))
+    if setting["heads"]:
+        images = list(torch.from_numpy(data["images"].astype(np.int64)))
+        named = leaves(start)
+        network = transformer(named, heads=setting["heads"])
+        params, saved = list(named.values()), lambda: from_torch(named)
+    else:
+        images = [
+            torch.from_numpy(x).permute(0, 3, 1, 2).contiguous(memory_format=torch.channels_last)
+            for x in data["images"]
+        ]
+        network = Network(start)
+        params, saved = list(network.parameters()), lambda: arrays(network)
+    if sgd := setting["sgd"]:
+        options = {"momentum": sgd["momentum"], "nesterov": True}
+        optimizer = torch.optim.SGD(params, sgd["learning_rate"], **options, fused=True)
+    else:
+        adamw = setting["adamw"]
+        options = {"betas": (adamw["b1"], adamw["b2"]), "weight_decay": adamw["weight_decay"]}
+        optimizer = torch.optim.AdamW(params, adamw["learning_rate"], **options, fused=True)
     communicate = torch.no_grad()(RULES[setting["rule"]](params, **setting["hyper"]))
     done = 0
 
@@ -110,7 +135,8 @@ def worker(folder: Path, num: int, setting: Mapping[str, Any], rank: int) -> Non
         nonlocal done
         batch = done % len(images)
         optimizer.zero_grad()
-        functional.cross_entropy(network(images[batch]), labels[batch]).backward()
+        logits = network(images[batch]).flatten(0, -2)
+        functional.cross_entropy(logits, labels[batch].flatten()).backward()
         optimizer.step()
         communicate()
         done += 1
@@ -122,7 +148,7 @@ def worker(folder: Path, num: int, setting: Mapping[str, Any], rank: int) -> Non
             for _ in range(int(steps[0])):
                 step()
         elif what == "save":
-            np.savez(folder / f"saved{rank}.npz", **arrays(network))
+            np.savez(folder / f"saved{rank}.npz", **saved())
         else:
             answer = torch.__version__
         print(answer, flush=True)
@@ -182,7 +208,32 @@ def dpsgd(params: Sequence, *, matrix: Sequence[Sequence[float]]) -> Callable[[]
     return communicate
 
 
-RULES = {"mgrawa": mgrawa, "dpsgd": dpsgd}
+def diloco(
+    params: Sequence, *, period: int, outer_lr: float, momentum: float
+) -> Callable[[], None]:
+    """DiLoCo with a Nesterov outer step, likewise."""
+    import torch
+    import torch.distributed as dist
+
+    sizes = [p.numel() for p in params]
+    center = torch.cat([p.detach().flatten() for p in params])
+    views = [part.view(p.shape) for part, p in zip(center.split(sizes), params, strict=True)]
+    outer = torch.optim.SGD([center], outer_lr, momentum=momentum, nesterov=True, fused=True)
+    count = 0
+
+    def communicate():
+        nonlocal count
+        count += 1
+        if count % period == 0:
+            center.grad = center - torch.cat([p.flatten() for p in params])
+            dist.all_reduce(center.grad.div_(dist.get_world_size()))
+            outer.step()
+            torch._foreach_copy_(params, views)
+
+    return communicate
+
+
+RULES = {"mgrawa": mgrawa, "dpsgd": dpsgd, "diloco": diloco}
 
 
 if __name__ == "__main__":
