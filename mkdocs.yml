@@ -38,6 +38,7 @@ nav:
       - Clusters and faults: clusters.md
       - Accelerators: accelerators.md
       - Large models: long_models.md
+      - Pretrained models: pretrained.md
       - Optimizers and MFU: optimizers.md
       - Flat minima: flatness.md
       - Federated learning: federated.md

@@ -24,7 +24,7 @@ ELSEWHERE = [
 
 SUPPORT = (
     *("axes", "checks", "files", "moves", "names", "parts", "pictures", "specs", "steps", "trees"),
-    *("formats", "storage", "within"),
+    *("formats", "hub", "storage", "within"),
 )
 """Modules that share a page: what the others are made with."""
 

@@ -56,10 +56,10 @@ def download(address: str, name: str) -> Path | None:
     try:
         return Path(client.hf_hub_download(model, name, revision=revision))
     except errors.LocalEntryNotFoundError:
-        is_known_absent = client.try_to_load_from_cache(model, name, revision=revision) is not None
-        is_cached = client.try_to_load_from_cache(model, "config.json", revision=revision)
-        if is_known_absent or (constants.HF_HUB_OFFLINE and is_cached):
-            return None
+        knows = lambda name: client.try_to_load_from_cache(model, name, revision=revision)
+        is_model_cached = knows("config.json") or knows("model.safetensors")
+        if knows(name) or (constants.HF_HUB_OFFLINE and is_model_cached):
+            return None  # the cache records its absence, or is all that the user wants to be used
         why = f"{name} is not cached, and the hub cannot be reached or denies access"
     except errors.EntryNotFoundError:
         return None

@@ -23,6 +23,7 @@ _DROPOUT = {
     "bert": ("hidden_dropout_prob",),
     "distilbert": ("dropout", "seq_classif_dropout"),
 }
+_ATTENTION_DROPOUT = {"gpt2": "attn_pdrop", "bert": "attention_probs_dropout_prob"}
 
 
 class Architecture(NamedTuple):
@@ -78,7 +79,7 @@ def read(config: Mapping[str, Any]) -> Architecture:
         raise ValueError("the model needs its own code (auto_map), which jaxdist never runs")
     if config.get("quantization_config"):
         raise ValueError("quantised models (quantization_config) are unsupported")
-    rope = dict(config.get("rope_scaling") or config.get("rope_parameters") or {})
+    rope = {**(config.get("rope_parameters") or {}), **(config.get("rope_scaling") or {})}
     given = dict(config)
     if kind == "gpt_neox":
         older = {"partial_rotary_factor": "rotary_pct", "rope_theta": "rotary_emb_base"}
@@ -109,8 +110,9 @@ def read(config: Mapping[str, Any]) -> Architecture:
         }
     elif family.factory == "bert":
         options |= {"variant": kind, "head": head, "vocabulary": vocabulary}
-    for name in ("width", "depth", "heads", "max_length"):
+    for name in ("width", "depth", "heads", "max_length", *["mlp_width"] * (kind != "gpt2")):
         _require_count(family.keys[name][0], options[name])
+    _require("tie_word_embeddings", options.get("tied", True), True, False)
     return Architecture(
         family.factory, options, _require_count("vocab_size", vocabulary), options["max_length"]
     )
@@ -148,6 +150,7 @@ def written(
         end = ours.get("end_token")
         base = {"bos_token_id": end, "eos_token_id": end}
         base |= dict.fromkeys(_DROPOUT.get(kind, ()), ours["dropout"])
+        base[_ATTENTION_DROPOUT.get(kind, "attention_dropout")] = 0.0
     rows = (ours.get("vocabulary") or vocabulary) if factory == "bert" else vocabulary
     return {
         **{key: allowed[0] for key, allowed in family.required.items()},

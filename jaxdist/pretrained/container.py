@@ -59,8 +59,7 @@ def stored(address: str) -> dict[str, Stored]:
         return _header(single)
     index = hub.file(address, INDEX)
     if index is None:
-        is_local = not hub.is_address(address)  # a pickle is not worth downloading to look for
-        if is_local and not any(storage.is_file(storage.located(address) / n) for n in _PICKLES):
+        if not hub.is_address(address) and not holds(address, _PICKLES):
             raise ValueError(f"it has no weights: expected {WEIGHTS} or {INDEX}")
         raise ValueError(
             f"it has no {WEIGHTS}, and pickled weights ({_PICKLES[0]}) are never loaded, because "
@@ -84,6 +83,11 @@ def stored(address: str) -> dict[str, Stored]:
             raise ValueError(f"{INDEX} and the shard {name} disagree about {differ[0]!r}")
         tensors |= held
     return tensors
+
+
+def holds(folder: str | Path, names: tuple[str, ...]) -> bool:
+    """Whether a folder on a disk or in a bucket has any of these files."""
+    return any(storage.is_file(storage.path("model", folder) / name) for name in names)
 
 
 def _header(path: Path) -> dict[str, Stored]:

@@ -106,8 +106,7 @@ def save(
             size = leaf.size * leaf.dtype.itemsize // len(link.names)
             part = functools.partial(_part, link, leaf, i)
             tensors[tensor if link.is_head else prefix + tensor] = size, part
-    is_alike = isinstance(like, Source) and like.config["model_type"] == config["model_type"]
-    if is_alike and isinstance(like, Source) and factory == "bert":
+    if factory == "bert" and isinstance(like, Source) and configs.family_of(like.config) is family:
         unused = like.matched(params).unused if configs.head_of(like.config) == head else {}
         for name, x in unused.items():
             name = prefix + name if name.startswith("pooler.") else name

@@ -22,7 +22,7 @@ class Family:
         heads: their name for each layer of our heads.
         buffers: a pattern for stored tensors that are not weights.
         tied: their tensors that may repeat another one.
-        other_heads: a pattern for the tensors of heads, which a model with another head leaves out.
+        other_heads: a pattern for the layers of heads, which a model with another head leaves out.
         is_transposed: whether the blocks' matrices are stored [out, in].
         fused: the name of our query-key-value layer whose columns are in their order.
     """
@@ -220,7 +220,8 @@ FAMILIES: dict[str, Family] = {
             "cls.predictions.decoder.weight": "embeddings.word_embeddings.weight",
             "cls.predictions.decoder.bias": "cls.predictions.bias",
         },
-        other_heads=r"(cls|pooler|classifier|qa_outputs)\..*",
+        other_heads=r"pooler\.dense|classifier|qa_outputs|cls\.seq_relationship"
+        r"|cls\.predictions(\.transform\.(dense|LayerNorm))?",
     ),
     "distilbert": Family(
         factory="bert",
@@ -262,6 +263,6 @@ FAMILIES: dict[str, Family] = {
         },
         buffers=r"embeddings\.position_ids",
         tied={"vocab_projector.weight": "embeddings.word_embeddings.weight"},
-        other_heads=r"(vocab_(transform|layer_norm|projector)|(pre_)?classifier|qa_outputs)\..*",
+        other_heads=r"vocab_(transform|layer_norm|projector)|(pre_)?classifier|qa_outputs",
     ),
 }

@@ -8,7 +8,7 @@ from typing import Any
 
 import jax
 
-from jaxdist import hub, storage
+from jaxdist import hub
 from jaxdist.models import MODELS, Model
 from jaxdist.pretrained import configs, container, mapping
 from jaxdist.pretrained.configs import Architecture
@@ -117,8 +117,8 @@ class Source:
         shapes = jax.eval_shape(model.init, key)[0]
         weights, new = self.weights(shapes), {}
         if weights.new:
-            initial = lambda key: mapping.named(model.init(key)[0])
-            new = jax.device_get(jax.jit(lambda k: {n: initial(k)[n] for n in weights.new})(key))
+            head = lambda leaves: {name: leaves[name] for name in weights.new}
+            new = jax.device_get(jax.jit(lambda k: head(mapping.named(model.init(k)[0])))(key))
         leaves = [new[name] if name in new else weights[name] for name in mapping.named(shapes)]
         return model, jax.tree.unflatten(jax.tree.structure(shapes), leaves)
 
@@ -154,11 +154,10 @@ def is_language_model(address: str | Path) -> bool:
         ValueError: as `jaxdist.hub.download`, for an address on the hub.
     """
     is_folder = not hub.is_address(address)
-    if is_folder and not storage.is_file(storage.path("start", address) / CONFIG):
+    if is_folder and not container.holds(address, (CONFIG,)):
         return False
     path = hub.file(address, CONFIG)
     try:
         return path is not None and "model_type" in container.read_json(path)
     except ValueError:  # damaged: `open` says so, unless it is of a run
-        names = container.WEIGHTS, container.INDEX
-        return not is_folder or any(storage.is_file(storage.located(address) / n) for n in names)
+        return not is_folder or container.holds(address, (container.WEIGHTS, container.INDEX))

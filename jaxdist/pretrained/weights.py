@@ -62,7 +62,8 @@ class Weights(Mapping[str, np.ndarray]):
         self._links = {name: link for name, link in links.items() if name not in self.new}
         wanted = {name: link.shape for link in self._links.values() for name in link.names}
         left = {name: x for name, x in tensors.items() if name not in wanted and name not in copies}
-        self.unused = {n: x for n, x in left.items() if re.fullmatch(family.other_heads, n)}
+        is_of_head = re.compile(rf"({family.other_heads})\.(weight|bias)").fullmatch
+        self.unused = {name: x for name, x in left.items() if is_of_head(name)}
         faults = {
             "unknown tensors": [x.name for name, x in left.items() if name not in self.unused],
             "missing tensors": [name for name in wanted if name not in tensors],

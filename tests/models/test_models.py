@@ -159,6 +159,8 @@ CASES = {
     "unet": (8, 12, 1),
     "tsm": (3, 4, 5, 1),
     "transformer": (12,),
+    "llama": (12,),
+    "bert": (12,),
 }
 
 
@@ -176,8 +178,8 @@ def test_shapes_and_trees(name, monkeypatch):
     paths = [path for path, _ in jax.tree.leaves_with_path((params, state))]
     assert all(isinstance(entry.key, str) for path in paths for entry in path[1:])
     assert bool(state) == (name in ("resnet20", "resnet18", "resnet50", "vgg16", "wide_resnet"))
-    tokens = name == "transformer"
-    places = {"transformer": shape, "unet": shape[:2]}.get(name, ())
+    tokens = name in ("transformer", "llama", "bert")
+    places = shape if tokens else {"unet": shape[:2]}.get(name, ())
     x = jax.ShapeDtypeStruct((2, *shape), jnp.int32 if tokens else jnp.float32)
     for train in (True, False):
         y, new = jax.eval_shape(lambda p, s, x, t=train: model.apply(p, s, x, t), params, state, x)

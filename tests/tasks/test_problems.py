@@ -146,6 +146,12 @@ CHAINS = {
         ["stem", "block_0", "block_1", "wide", "head"],
     ),
     "transformer": ((4,), {"width": 8, "depth": 1, "heads": 2}, ["embed", "block_0", "head"]),
+    "llama": ((4,), {"width": 8, "depth": 1, "end_token": 1}, ["embed", "block_0", "head"]),
+    "bert": (
+        (4,),
+        {"width": 8, "depth": 1, "head": "sequence"},
+        ["embed", "block_0", "pool", "head"],
+    ),
 }
 
 
@@ -157,7 +163,7 @@ def test_a_model_is_its_layers_one_after_the_other(name, monkeypatch):
     shape, options, names = CHAINS[name]
     model = MODELS[name](shape, 10, **options)
     assert list(model.chain({}, {})) == names
-    x = jnp.ones((3, *shape), jnp.int32 if name == "transformer" else jnp.float32)
+    x = jnp.ones((3, *shape), jnp.int32 if "embed" in names else jnp.float32)
 
     def both(x):
         params, state = model.init(KEY)
