@@ -44,7 +44,7 @@ def rotate(x: jax.Array, frequency: np.ndarray | None = None) -> jax.Array:
     """
     length, size = x.shape[1], x.shape[3]
     turn = 10000.0 ** (-jnp.arange(0, size, 2) / size) if frequency is None else frequency
-    angle = jnp.outer(jnp.arange(length), turn)[None, :, None, :]
+    angle = jnp.outer(jnp.arange(length), jnp.asarray(turn))[None, :, None, :]
     cos, sin = jnp.cos(angle), jnp.sin(angle)
     a, b = jnp.split(x, 2, axis=-1)
     return jnp.concatenate([a * cos - b * sin, a * sin + b * cos], axis=-1).astype(x.dtype)
