@@ -1,5 +1,6 @@
 """Opens a trained run from its folder, with or without its training data."""
 
+import contextlib
 import dataclasses
 import logging
 from collections.abc import Callable, Sequence
@@ -164,16 +165,15 @@ def read_start(path: str, which: str, build: Build) -> Portable:
     origin = {"from": str(storage.path("start", path).absolute()) if is_local else path}
     try:
         if portable.is_one_model(path):
-            if pretrained.is_language_model(path):
-                raise ValueError(
-                    "it is a language model, and this configuration's model is not: use --config "
-                    "finetune_lm, or --with model=pretrained"
-                )
             model = portable.read(path)
             return model._replace(about=_of_file(model.about) | origin)
         return open_models(path, None, build).portable(which, **origin)
     except ValueError as error:
-        raise ValueError(f"start={path!r}: {error}") from None
+        why = str(error)
+    with contextlib.suppress(ValueError):  # the hub cannot be reached, which `why` says
+        if pretrained.is_language_model(path):
+            why = "it is a language model, unlike this configuration's: use --config finetune_lm"
+    raise ValueError(f"start={path!r}: {why}")
 
 
 def _of_file(about: dict[str, str]) -> dict[str, str]:

@@ -7,7 +7,6 @@ at https://huggingface.co/docs/safetensors.
 
 import hashlib
 import json
-import os
 import re
 import zipfile
 from collections.abc import Mapping
@@ -21,6 +20,7 @@ import numpy as np
 from flax.traverse_util import unflatten_dict
 
 from jaxdist import formats, storage
+from jaxdist.pretrained import container
 from jaxdist.training.published import HUB, WEIGHTS, fetch, renamed
 from jaxdist.trees import path_name
 
@@ -234,18 +234,7 @@ def _of_npz(path: Path) -> Portable:
 
 
 def _to_safetensors(model: Portable, path: Path) -> None:
-    safetensors = _safetensors(path)
-    path.touch()
-    mode = path.stat().st_mode  # the library may replace the file by one that others cannot read
-    try:
-        safetensors.numpy.save_file(dict(_leaves(model)), path, metadata=model.about)
-    except safetensors.SafetensorError as error:
-        if number := re.search(r"os error (\d+)|code: (\d+)", str(error)):
-            code = int(number[1] or number[2])
-            raise OSError(code, os.strerror(code), str(path)) from None
-        raise
-    if path.stat().st_mode != mode:
-        path.chmod(mode)
+    container.write_file(path, model.leaves, model.about)
 
 
 def _of_safetensors(path: Path) -> Portable:

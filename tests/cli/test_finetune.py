@@ -14,8 +14,9 @@ from safetensors.numpy import load_file
 import jaxdist
 from jaxdist import pretrained, recipes, storage
 from jaxdist.cli import export, train
-from jaxdist.config import build, hf_export, language_models
+from jaxdist.config import build, hf_export, language_models, opening
 from jaxdist.models import MODELS
+from jaxdist.preflight import without_data
 from jaxdist.training import hf_files, portable, state
 from tests.storage.stand_in import bucket  # noqa: F401
 
@@ -176,6 +177,19 @@ def test_bad_input_is_refused_before_anything_is_written(home, words, message, c
     said = refused(capsys, train.main, "--config", "finetune_lm", "--workdir", "bad", *words)
     assert re.search(message, said)
     assert not (home / "bad").exists()
+
+
+def test_a_model_of_another_kind_is_told_the_recipe(home):
+    with pytest.raises(ValueError, match="use --config finetune_lm"):
+        opening.read_start(str(home / "base"), "mean", build)
+
+
+def test_preflight_needs_neither_weights_nor_text(home, tmp_path):
+    bare = shutil.copytree(home / "base", tmp_path / "bare")
+    (bare / "model.safetensors").unlink()
+    config = recipes.load("finetune_lm", start=str(bare), data={"length": 8}, workers=2)
+    run = build(without_data(language_models.resolved(config))[0])
+    assert state.abstract(run).params["embed"]["embedding"].shape == (2, VOCABULARY, 8)
 
 
 def test_the_users_options_stay_and_document_masks_can_be_turned_off(home):
