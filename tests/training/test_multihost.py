@@ -9,7 +9,9 @@ import numpy as np
 import pytest
 
 from jaxdist.training import loop, train
+from tests.pairwise import FULL
 from tests.processes import run_processes
+from tests.training.test_startup import steps_in
 from tests.training.tiny_runs import CROP, few_digits, norm_net, saved, tiny_run
 from tests.training.ways import linear
 
@@ -78,12 +80,12 @@ def make(name, steps=6):
     )
 
 
-NAMES = {2: ["4 x fsdp 2", "resumed"], 4: ["al_dsgd", "2 x fsdp 4"]}
+NAMES = {2: ["4 x fsdp 2", "al_dsgd", "resumed"], 4: ["2 x fsdp 4", *["al_dsgd"] * FULL]}
 """What so many processes train, each kind once: of four, two hold a worker together."""
 
 
 def names(processes):
-    return NAMES.get(processes, [*NAMES[2], *NAMES[4]])
+    return NAMES.get(processes, sorted({*NAMES[2], *NAMES[4]}))
 
 
 def train_all(folder):
@@ -98,7 +100,8 @@ def train_all(folder):
                 if jax.process_count() > 1:
                     patch.setenv("TESTS_DRAW", "1")
                 run.dataset.train.asked += first.dataset.train.asked
-            train(run, folder / name, progress=False)
+            profiled = name == "al_dsgd" and jax.process_count() == 2
+            train(run, folder / name, progress=profiled, profile=profiled)
         note["asked"] = sorted(run.dataset.train.asked)
         (folder / f"{name} {jax.process_index()}.json").write_text(json.dumps(note))
 
@@ -134,8 +137,9 @@ def together(request, tmp_path_factory):
     """The number of processes, and the folder of what they trained."""
     folder = tmp_path_factory.mktemp("together")
     ended = run_processes(request.param, CHILD, request.param, folder, seconds=400)
-    for code, output in ended:
+    for i, (code, output) in enumerate(ended):
         assert code == 0, output[-3000:]
+        (folder / f"output {i}.txt").write_text(output)
     return request.param, folder
 
 
@@ -230,3 +234,17 @@ def test_files_of_two_processes(together, alone):
     assert sorted(path.stem for path in (two / "plots").iterdir()) == [
         *("consensus_distance", "loss_and_accuracy", "rule_weights")
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("together", [2], indirect=True)
+def test_each_process_writes_its_profile_and_the_first_prints(together):
+    _, folder = together
+    first, second = ((folder / f"output {i}.txt").read_text() for i in (0, 1))
+    start = "al_dsgd: 8 workers on 8 devices (2 processes), 650 parameters a worker; "
+    assert first.count(start) == first.count("al_dsgd: profile of steps 5 to 8: open ") == 1
+    assert "al_dsgd: " not in second
+    traces = sorted((folder / "al_dsgd" / "profile").rglob("*.trace.json.gz"))
+    assert [trace.name for trace in traces] == [f"process_{i}.trace.json.gz" for i in (0, 1)]
+    assert {trace.parent.name for trace in traces} == {"steps_5_to_8"}
+    assert [steps_in(trace) for trace in traces] == [[5, 6, 7, 8]] * 2

@@ -3,8 +3,6 @@
 import gzip
 import json
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import jax
@@ -27,7 +25,6 @@ from tests.training.tiny_runs import tiny_run
 
 pytestmark = pytest.mark.usefixtures("programs_of_its_own")
 
-ROOT = Path(__file__).parents[2]
 UNITS = {"B": 1, "kB": 1e3, "MB": 1e6}
 
 
@@ -224,26 +221,3 @@ def test_profile_errors(tmp_path):
     with jax.profiler.trace(str(tmp_path / "theirs")), other:
         drive(tmp_path / "ours", steps=3)
     assert not [*(tmp_path / "ours").iterdir()]
-
-
-@pytest.mark.slow
-def test_profile_of_two_processes(tmp_path):
-    """Each process of the real command writes its own trace; one tells."""
-    launched = ["experiments.launch", "--processes", "2", "--devices-per-process", "2", "--"]
-    trained = ["experiments.train", "--config", "digits_mgrawa", "--steps", "4", "--profile"]
-    done = subprocess.run(
-        [sys.executable, "-m", *launched, sys.executable, "-m", *trained, "--workdir", tmp_path],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=240,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    start = "[0] mgrawa: 8 workers on 4 devices (2 processes), 26,122 parameters a worker; "
-    assert done.stdout.count(start) == done.stdout.count("parameters a worker") == 1
-    assert done.stdout.count("[0] mgrawa: profile of steps 3 to 4: open ") == 1
-    traces = sorted((tmp_path / "profile").rglob("*.trace.json.gz"))
-    assert [trace.name for trace in traces] == [f"process_{i}.trace.json.gz" for i in (0, 1)]
-    assert {trace.parent.name for trace in traces} == {"steps_3_to_4"}
-    assert [steps_in(trace) for trace in traces] == [[3, 4], [3, 4]]
