@@ -1,5 +1,6 @@
 """The start of a run from a language model in the Hugging Face format."""
 
+import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,8 @@ import numpy as np
 from jaxdist import data, hub, pretrained, storage
 from jaxdist.training.hf_files import CONFIG, TOKENIZER
 from jaxdist.training.start import Start
+
+_GENERATION = "generation_config.json"
 
 
 class PretrainedStart(Start):
@@ -28,7 +31,9 @@ class PretrainedStart(Start):
     def files(self) -> dict[str, Path]:
         """The model's configuration and, if it has one, its tokenizer."""
         source = pretrained.open(self._address)
-        found = {name: source.file(name) for name in (CONFIG, "generation_config.json")}
+        found = {CONFIG: source.file(CONFIG)}
+        with contextlib.suppress(ValueError):  # a mirror may report an absent file as unreachable
+            found[_GENERATION] = source.file(_GENERATION)
         files = {name: file for name, file in found.items() if file is not None}
         return files | (data.tokenizer_files(self._address) if source.file(TOKENIZER) else {})
 

@@ -12,7 +12,7 @@ import tokenizers
 from safetensors.numpy import load_file
 
 import jaxdist
-from jaxdist import pretrained, recipes, storage
+from jaxdist import hub, pretrained, recipes, storage
 from jaxdist.cli import export, train
 from jaxdist.config import build, hf_export, language_models, opening
 from jaxdist.models import MODELS
@@ -190,6 +190,16 @@ def test_preflight_needs_neither_weights_nor_text(home, tmp_path):
     config = recipes.load("finetune_lm", start=str(bare), data={"length": 8}, workers=2)
     run = build(without_data(language_models.resolved(config))[0])
     assert state.abstract(run).params["embed"]["embedding"].shape == (2, VOCABULARY, 8)
+
+
+def test_an_optional_file_that_a_mirror_lacks_does_not_stop_a_run(home, monkeypatch):
+    def mirror(address, name, real=hub.file):
+        if name == "generation_config.json":
+            raise ValueError("the hub cannot be reached")
+        return real(address, name)
+
+    monkeypatch.setattr(hub, "file", mirror)
+    assert build(configured(home)).start.files().keys() == {"config.json", "tokenizer.json"}
 
 
 def test_the_users_options_stay_and_document_masks_can_be_turned_off(home):
