@@ -33,14 +33,21 @@ def _matmul(x: jax.Array, kernel: jax.Array) -> jax.Array:
     return x @ kernel
 
 
+def _kernel_term(x: jax.Array, kernel_dot: jax.Array) -> jax.Array:
+    """`x @ kernel_dot`, written so that its transpose copies the narrower of x and dy."""
+    apart = lax.optimization_barrier
+    if kernel_dot.shape[0] <= kernel_dot.shape[1]:
+        return lax.dot_general(apart(x.T), kernel_dot, (((0,), (0,)), ((), ())))
+    return apart(lax.dot_general(apart(kernel_dot.T), x, (((1,), (1,)), ((), ())))).T
+
+
 def _matmul_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
     (x, kernel), (x_dot, kernel_dot) = primals, tangents
     terms = []
     if not isinstance(x_dot, SymbolicZero):
         terms.append(x_dot @ kernel)
     if not isinstance(kernel_dot, SymbolicZero):
-        transposed = lax.optimization_barrier(x.T)
-        terms.append(lax.dot_general(transposed, kernel_dot, (((0,), (0,)), ((), ()))))
+        terms.append(_kernel_term(x, kernel_dot))
     return _matmul(x, kernel), sum(terms[1:], terms[0])
 
 

@@ -102,7 +102,7 @@ def language_model(model: Model, dataset: Dataset, *, loss: Loss = cross_entropy
     def measured(params, state, batch):
         y = batch[1]
         if found := factors(params, state, batch, False):
-            each, correct = chunked.token_scores(*found[:2], y)
+            each, correct = chunked.token_scores(found[0], found[1], y)
             return {"accuracy": correct.mean(1), "unmasked": _unmasked(y), "loss": each.mean(1)}
         means = whole.measure(params, state, batch)
         return means | {"loss": means["loss"] * means["unmasked"]}

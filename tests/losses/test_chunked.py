@@ -4,7 +4,6 @@ import functools
 import types
 
 import jax
-import jax.numpy as jnp
 import numpy as np
 import pytest
 from flax import nnx
@@ -103,12 +102,18 @@ def test_a_model_with_other_logits_is_not_chunked():
     assert factored(model._replace(apply=lambda *x: model.apply(*x))) is None
 
 
-def test_a_dense_layer_on_sequences_keeps_its_derivatives(monkeypatch):
+@pytest.mark.parametrize("outputs", [2, 7])
+def test_a_dense_layer_on_sequences_keeps_its_derivatives(monkeypatch, outputs):
     monkeypatch.setattr(matmul, "ROWS", 1)
-    model = functional(lambda rngs: nnx.Linear(3, 7, use_bias=False, rngs=rngs))
-    logits = lambda h, head: model.apply({"kernel": head.T}, {}, h, False)[0]
-    gradient = jax.jit(jax.grad(lambda *x: losses.cross_entropy(logits(*x), Y), (0, 1)))
-    assert "optimization_barrier" in str(gradient.trace(H, HEAD).jaxpr)
-    for found, want in zip(gradient(H, HEAD), (D_H, D_HEAD), strict=True):
-        close(found, want)
-    close(jax.jvp(logits, (jnp.array(H), jnp.array(HEAD)), (H, HEAD))[1], 2 * H @ HEAD.T)
+    model = functional(lambda rngs: nnx.Linear(3, outputs, use_bias=False, rngs=rngs))
+    layer, w = lambda h, w: model.apply({"kernel": w}, {}, h, False)[0], HEAD[:outputs].T
+
+    @jax.jit
+    def derivatives(*x):
+        y, pull = jax.vjp(layer, *x)
+        return *pull(y), jax.jvp(layer, x, x)[1]
+
+    assert "optimization_barrier" in str(derivatives.trace(H, w).jaxpr)
+    wanted = H @ w @ w.T, np.einsum("bti,bto->io", H, H @ w), 2 * H @ w
+    for found, want in zip(derivatives(H, w), wanted, strict=True):
+        close(found, want, atol=1e-5)
