@@ -104,6 +104,7 @@ class Subject:
             workload.model, tuple(shape), workload.classes, **workload.options
         )
         self._arrays = common.named(self._variables[0]) | common.named(self._variables[1])
+        self._batch: tuple[np.ndarray, np.ndarray]
         if workload.model == "transformer":
             tokens = rng.integers(workload.classes, size=(examples, shape[0] + 1), dtype=np.int32)
             self._batch = tokens[:, :-1], tokens[:, 1:]
@@ -214,7 +215,7 @@ def measure(subject: Subject, rounds: int) -> tuple[dict[str, dict[str, Any]], s
             side(1)
         taken = common.interleave(sides, 1, rounds)
     best = min((taken[name] for name in peers), key=statistics.median)
-    figures = {
+    figures: dict[str, dict[str, Any]] = {
         "ms": {name: round(1e3 * statistics.median(each), 1) for name, each in taken.items()},
         "ratio": {k: round(common.ratio(best, taken[k]), 2) for k in sides if k not in peers},
         "difference": differences,
