@@ -5,7 +5,6 @@ import functools
 import json
 import operator
 import re
-import time
 
 import jax
 import jax.numpy as jnp
@@ -17,14 +16,14 @@ from jaxdist import rules
 from jaxdist.config.optimizers import by_step
 from jaxdist.training import train
 from jaxdist.training.advance import make_advance
-from jaxdist.training.checkpoint import COMMITTED
+from jaxdist.training.checkpoint import steps_in
 from jaxdist.training.due import traffic_of
 from jaxdist.training.feed import Feed
 from jaxdist.training.state import create
 from jaxdist.training.ways import Asynchronous
 from tests.oracles import counted as counted_oracles
 from tests.pairwise import only
-from tests.processes import run_processes, started
+from tests.processes import SECONDS, run_processes, started
 from tests.rules.test_rules import flat, problem
 from tests.training.test_resume import equal, told
 from tests.training.tiny_runs import CROP, few_digits, norm_net, saved
@@ -341,29 +340,32 @@ import sys, threading, time
 import jax
 jax.config.update("jax_num_cpu_devices", 1)
 jax.config.update("jax_numpy_rank_promotion", "raise")
+from pathlib import Path
 from jaxdist.training import multihost
+workdir, stuck, rounds = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
+if stuck >= 0:
+    multihost.PARTING = 1  # the process that fails would wait in vain for the other
 multihost.initialize()
 from tests.training.test_counted import TRIGGER, two_workers
 from jaxdist.training import train
 from jaxdist.training.ways import Asynchronous
-workdir, stuck, rounds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+from jaxdist.training.checkpoint import steps_in
 
 class Slow:
-    # Process 1 takes longer; process `stuck` reads 30 batches and no more.
+    # Process 1 takes longer; process `stuck` stops reading once there is a checkpoint.
     def __init__(self, source):
-        self.source, self.reads = source, 0
+        self.source = source
 
     def __len__(self):
         return len(self.source)
 
     def __getitem__(self, index):
-        self.reads += 1
-        if jax.process_index() == stuck and self.reads > 30:
+        if jax.process_index() == stuck and steps_in(workdir / "checkpoints"):
             threading.Event().wait()
         time.sleep(0.005 * jax.process_index())
         return self.source[index]
 
-way = Asynchronous(TRIGGER, patience=5 if stuck >= 0 else 60)
+way = Asynchronous(TRIGGER, patience=10 if stuck >= 0 else 60)
 train(two_workers(rounds, Slow, way), workdir, progress=False)
 """
 
@@ -419,26 +421,18 @@ def plain_sgd():
 
 
 @pytest.mark.slow
-def test_two_processes_of_unequal_speed_that_are_killed_go_on(tmp_path):
-    """SIGKILL to both after the second checkpoint; the same command again takes them to the end."""
-    deadline = time.monotonic() + 60
-    with started(2, CHILD, tmp_path, -1, 100):
-        while not (tmp_path / "checkpoints" / f"{2 * SAVED * TRIGGER}" / COMMITTED).exists():
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
-    assert not (tmp_path / "summary.json").exists()
-    for code, output in run_processes(2, CHILD, tmp_path, -1, 100):
-        assert code == 0, output[-3000:]
-    check(tmp_path, rounds=100)
-    assert json.loads((tmp_path / "summary.json").read_text())["steps"] == 100 * TRIGGER
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("stuck", [0, 1])
-def test_a_process_that_never_comes_to_the_sync_is_named(stuck, tmp_path):
-    """The other one ends with an error, 5 s after it has come there."""
-    with started(2, CHILD, tmp_path, stuck, 100) as children:
-        output, _ = children[1 - stuck].communicate(timeout=60)
+@pytest.mark.parametrize("stuck", only([0, 1], 1))
+def test_a_stuck_process_is_named_and_processes_of_unequal_speed_resume(stuck, tmp_path):
+    """The other one ends with an error; after SIGKILL both continue from the checkpoint."""
+    with started(2, CHILD, tmp_path, stuck, 10_000) as children:
+        output, _ = children[1 - stuck].communicate(timeout=SECONDS)
     assert children[1 - stuck].returncode not in (None, 0)
-    late = rf"TimeoutError: process {stuck} of 2 did not come to the sync of round \d+ within 5 s"
+    late = rf"TimeoutError: process {stuck} of 2 did not come to the sync of round \d+ within 10 s"
     assert re.search(late, output), output[-3000:]
+    assert not (tmp_path / "summary.json").exists()
+
+    rounds = max(100, max(steps_in(tmp_path / "checkpoints")) // TRIGGER + SAVED)
+    for code, output in run_processes(2, CHILD, tmp_path, -1, rounds):
+        assert code == 0, output[-3000:]
+    check(tmp_path, rounds)
+    assert json.loads((tmp_path / "summary.json").read_text())["steps"] == rounds * TRIGGER
