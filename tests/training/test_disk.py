@@ -195,27 +195,40 @@ multihost.initialize()
 from jaxdist import cli
 from tests.training.ways import linear
 from tests.training.tiny_runs import tiny_run
-from jaxdist.training import train
-if jax.process_index() == int(sys.argv[2]):
-    resource.setrlimit(resource.RLIMIT_FSIZE, (3000, 3000))
+from jaxdist.training import SaveError, train
+run = tiny_run(model=linear(), rule="local_sgd", log_every=10)
+_, most = resource.getrlimit(resource.RLIMIT_FSIZE)
+
+def full_at(victim):
+    size = 3000 if jax.process_index() == victim else most
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, most))
+    train(run, f"{sys.argv[1]}/{victim}", progress=False)
+
+try:
+    full_at(1)
+except SaveError as error:
+    print("error:", error)
 with cli.clean_errors(traceback=False):
-    train(tiny_run(model=linear(), rule="local_sgd", log_every=10), sys.argv[1], progress=False)
+    full_at(0)
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("victim", [0, 1])
-def test_a_disk_that_is_full_for_one_of_two_processes_ends_both(victim, tmp_path):
-    for i, (status, output) in enumerate(run_processes(2, LIMITED, tmp_path, victim)):
-        why = "File too large" if i == victim else f"process {victim} could not save its part"
+def test_a_disk_that_is_full_for_one_of_two_processes_ends_both(tmp_path):
+    """Two runs: the disk of process 1 is full, and then that of process 0."""
+    for i, (status, output) in enumerate(run_processes(2, LIMITED, tmp_path)):
         assert status == 1, output
-        assert f"error: checkpoint {tmp_path}/checkpoints/10 cannot be saved: {why}" in output
         assert "Traceback" not in output
+        for victim in (0, 1):
+            why = "File too large" if i == victim else f"process {victim} could not save its part"
+            folder = tmp_path / f"{victim}/checkpoints/10"
+            assert f"error: checkpoint {folder} cannot be saved: {why}" in output
 
 
 def command(workdir):
-    """Of `experiments.train`."""
-    words = "--config digits_mgrawa --workers 2 --steps 10 --checkpoint_every 10 --no-progress"
+    """The arguments of `jaxdist train`."""
+    words = "--config digits --rule local_sgd --workers 1 --model.widths 128 --steps 10"
+    words += " --checkpoint_every 10 --no-progress"
     return [*words.split(), "--workdir", str(workdir)]
 
 
