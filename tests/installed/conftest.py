@@ -40,11 +40,11 @@ class Environment:
         offline = {"PIP_NO_INDEX": "1", "JAX_PLATFORMS": "cpu", "TPU_SKIP_MDS_QUERY": "1"}
         return kept | offline
 
-    def run(self, program, *arguments, cwd):
+    def run(self, program, *arguments, cwd, **variables):
         done = subprocess.run(
             [self.folder / "bin" / program, *map(str, arguments)],
             cwd=cwd,
-            env=self.variables,
+            env=self.variables | variables,
             capture_output=True,
             text=True,
             timeout=300,

@@ -1,6 +1,7 @@
 """The main job from the installed wheel, in an empty folder, with XLA's optimisation on."""
 
 import json
+import os
 import shutil
 import zipfile
 
@@ -8,8 +9,17 @@ import numpy as np
 import pytest
 
 import jaxdist
+from tests.pairwise import FULL
 
 pytestmark = pytest.mark.slow
+
+
+def cached(folder):
+    """JAX's own settings for a compilation cache: a resumed run compiles nothing again."""
+    return {
+        "JAX_COMPILATION_CACHE_DIR": str(folder / "compiled"),
+        "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS": "0",
+    }
 
 
 def read(path):
@@ -35,9 +45,10 @@ def test_the_environment_sees_the_wheel_and_not_the_checkout(installed, wheel, t
 
 
 def test_train_resume_report_and_export(installed, tmp_path):
-    run = lambda line: installed.run("jaxdist", *line.split(), cwd=tmp_path)
+    run = lambda line: installed.run("jaxdist", *line.split(), cwd=tmp_path, **cached(tmp_path))
     train = "train --config digits_mgrawa --steps 100 --checkpoint_every 50 --workdir r"
-    run(train)
+    run(f"{train} --profile")
+    assert list((tmp_path / "r/profile").rglob("process_0.trace.json.gz"))
     whole = read(tmp_path / "r/summary.json")
     assert whole["test_accuracy"] > 0.9
     assert whole["bytes_sent_per_worker"] > 0
@@ -59,11 +70,14 @@ def test_train_resume_report_and_export(installed, tmp_path):
 
 
 def test_a_sweep_in_two_processes(installed, tmp_path):
-    sweep = "jaxdist sweep --configs digits --rule local_sgd mgrawa --workers 2 --steps 16"
+    sweep = "jaxdist sweep --configs digits --rule local_sgd --seeds 0 1 --workers 2 --steps 16"
     sweep += " --model.widths 16"  # fewer leaves to compile
-    installed.run("jaxdist", *f"launch --processes 2 -- {sweep} --workdir s".split(), cwd=tmp_path)
-    for rule in ("local_sgd", "mgrawa"):
-        folder = tmp_path / f"s/digits,rule={rule}/seed_0"
+    launch = f"launch --processes 2 -- {sweep} --workdir s"
+    # By default only the run above pays for XLA's optimisation.
+    quick = {} if FULL else {"XLA_FLAGS": os.environ["XLA_FLAGS"]}
+    installed.run("jaxdist", *launch.split(), cwd=tmp_path, **quick)
+    for seed in (0, 1):
+        (folder,) = tmp_path.glob(f"s/digits*/seed_{seed}")
         assert read(folder / "config.json")["devices"]["processes"] == 2
-        assert read(folder / "summary.json")["rule"] == rule
+        assert read(folder / "summary.json")["rule"] == "local_sgd"
     assert (tmp_path / "s/comparison.png").exists()
