@@ -1,6 +1,7 @@
 """Classification with layer-wise noise stability regularisation."""
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Callable, Mapping
 from typing import Literal
 
 import jax
@@ -8,6 +9,7 @@ import jax
 from jaxdist import losses
 from jaxdist.data import Dataset, normalize
 from jaxdist.models import Model
+from jaxdist.models.stack import Masked
 from jaxdist.names import lookup
 from jaxdist.tasks.base import Task
 from jaxdist.tasks.classification import classification
@@ -83,7 +85,23 @@ def lnsr(
         h = normalize(batch[0], dataset.mean, dataset.std, dataset.scale)
         for name in names[:first]:
             h = chain[name](h)
-        cost = penalty({name: chain[name] for name in names[first:]}, h, of_noise)
+        above = {name: chain[name] for name in names[first:]}
+        if isinstance(h, Masked):
+            above, h = _on_values(above, h), h.values
+        cost = penalty(above, h, of_noise)
         return value + cost, (new, metrics | {"lnsr": cost})
 
     return plain._replace(loss=of_batch)
+
+
+def _on_values(layers: Mapping[str, Callable], h: Masked) -> dict[str, Callable]:
+    """The layers above `h` as functions of the hidden states alone, without the mask."""
+
+    def bare(layer: Callable, x: jax.Array) -> jax.Array:
+        y = layer(h._replace(values=x))
+        return y.values if isinstance(y, Masked) else y
+
+    return {
+        name: functools.partial(bare, layer) if name.startswith("block") else layer
+        for name, layer in layers.items()
+    }

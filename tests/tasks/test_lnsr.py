@@ -1,10 +1,13 @@
 """LNSR, the regulariser of a network's stability to noise in a layer."""
 
+import dataclasses
+
 import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from jaxdist import data, tasks
 from jaxdist.losses import lnsr
 from jaxdist.models import MODELS
 
@@ -147,3 +150,20 @@ def test_bad_lnsr_arguments():
         lnsr(sigma=0.1)({}, h, KEY)
     with pytest.raises(ValueError, match="batch of at least 2"):
         lnsr(sigma=0.1, noise="in_manifold")({"head": jnp.tanh}, h, KEY)
+
+
+@pytest.mark.slow
+def test_an_encoder_with_a_padding_mask_is_perturbed_like_one_without():
+    x, y = np.array([[1, 2, 3, 4], [4, 3, 2, 2]], np.int32), np.array([0, 1], np.int32)
+    dataset = dataclasses.replace(data.digits(), mean=(), std=(), input_shape=(4,))
+    sizes = {"head": "sequence", "vocabulary": 5, "width": 4, "depth": 2, "heads": 1}
+
+    def penalty(pad_token):
+        task = tasks.lnsr(
+            MODELS["bert"]((4,), 10, pad_token=pad_token, **sizes), dataset, sigma=0.1
+        )
+        return jax.jit(lambda: task.loss(*task.init(KEY), (x, y), KEY)[1][1]["lnsr"])()
+
+    masked = float(penalty(0))  # no token is padding
+    assert masked > 0
+    assert masked == pytest.approx(float(penalty(None)), rel=1e-3)
