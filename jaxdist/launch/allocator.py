@@ -35,6 +35,12 @@ def keep_freed_memory() -> bool:
     return all(mallopt(option, value) for option, value in _SETTINGS.items())
 
 
+def release_freed_memory() -> None:
+    """Returns the pages of freed blocks to the system, as after a peak; nothing without glibc."""
+    if platform.libc_ver()[0] == "glibc":
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 def _only_cpu() -> bool:
     """Whether JAX will compute on the CPU, judged without starting it."""
     if platforms := os.environ.get("JAX_PLATFORMS"):

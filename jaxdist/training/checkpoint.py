@@ -180,7 +180,8 @@ class Checkpoints:
         items = _items(state)
         chunks = _orbax().SaveArgs(chunk_byte_size=_chunk_bytes(state, self._run.workers.num))
         stored = args.StandardSave(items, save_args=jax.tree.map(lambda _: chunks, items))
-        self._saves.start(step, args.Composite(state=stored, note=args.JsonSave(note)))
+        size = sum(x.nbytes for x in jax.tree.leaves(state.own))
+        self._saves.start(step, args.Composite(state=stored, note=args.JsonSave(note)), size)
 
     def save_interim(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
         """As `save`, but the next save replaces it, and it displaces no other checkpoint."""

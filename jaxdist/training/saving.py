@@ -20,6 +20,7 @@ from typing import Any
 import jax
 
 from jaxdist import storage
+from jaxdist.launch.allocator import release_freed_memory
 from jaxdist.training.multihost import Store
 
 BARRIERS = itertools.count()
@@ -27,6 +28,9 @@ BARRIERS = itertools.count()
 
 POLL = 1.0
 """Seconds between looks whether it is still of use to wait for the others."""
+
+LARGE = 2**28
+"""Bytes of a save above which its freed buffers are returned to the system."""
 
 
 class SaveError(OSError):
@@ -59,7 +63,7 @@ class Saves:
         self._manager = self._manager or self._make(self._barrier)
         return self._manager
 
-    def start(self, step: int, args: Any) -> None:
+    def start(self, step: int, args: Any, size: int = 0) -> None:
         """Begins a save, once the one before it is finished.
 
         Returns as soon as the memory of what is saved may be reused.
@@ -67,6 +71,7 @@ class Saves:
         Args:
             step: the steps that are done.
             args: what to save, as orbax takes it.
+            size: its bytes.
 
         Raises:
             SaveError: if this or the save before it fails.
@@ -74,7 +79,7 @@ class Saves:
         self.wait()
         _silence()
         self._attempt(step, lambda: self.manager.save(step, args=args))
-        self._running = step, self._waiter.submit(self.manager.wait_until_finished)
+        self._running = step, self._waiter.submit(_finish, self.manager, size)
 
     def check(self) -> None:
         """Looks whether the save in the background has failed, without waiting for it.
@@ -145,6 +150,13 @@ class Saves:
         time.sleep(0.2)  # some writes are still failing
         warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
         gc.collect()
+
+
+def _finish(manager: Any, size: int) -> None:
+    """Waits for a save. Its buffers, several times its size, would otherwise stay resident."""
+    manager.wait_until_finished()
+    if size > LARGE:
+        release_freed_memory()
 
 
 class Barrier:
