@@ -85,7 +85,9 @@ def figure(
             drawn = io.BytesIO()
             dated: dict[str, Any] = {"metadata": {"CreationDate": None}} if ending == "pdf" else {}
             made.savefig(drawn, format=ending, dpi=DPI, **dated)
-            files.write_atomically(storage.located(path).with_suffix(f".{ending}"), drawn.getvalue())
+            files.write_atomically(
+                storage.located(path).with_suffix(f".{ending}"), drawn.getvalue()
+            )
 
 
 class Legend:

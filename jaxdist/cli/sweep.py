@@ -139,10 +139,10 @@ def _sweep(argv: Sequence[str], asked: argparse.Namespace) -> None:
     for (name, seed), config in todo.items():
         if multihost.is_main():
             print(f"{name}, seed {seed}", flush=True)
-        run, timeline = paced(config)
+        folder = _folder(asked.workdir, name, seed)
+        run, timeline = paced(config, workdir=folder)
         if timeline is not None:
             timelines.setdefault(name, timeline)
-        folder = _folder(asked.workdir, name, seed)
         try:
             _raise_if_diverged(folder, run)
             train(run, folder, **options)
@@ -223,10 +223,10 @@ def _checked(
         for seed in seeds:
             try:
                 config = dataclasses.replace(arguments.run, seed=seed)
-                if arguments.bytes_budget is not None:
-                    config = within(config, arguments.bytes_budget)
-                run, _ = paced(config)
                 folder = _folder(workdir, name, seed)
+                if arguments.bytes_budget is not None:
+                    config = within(config, arguments.bytes_budget, folder)
+                run, _ = paced(config, workdir=folder)
                 record.check_free(folder, run, allow_changed_data=arguments.allow_changed_data)
                 if run.start is not None and not steps_in(folder / record.CHECKPOINTS):
                     run.start.given(jax.eval_shape(functools.partial(initial_model, run)))
@@ -308,12 +308,13 @@ def _arguments(default: "Config") -> type:
     return Arguments
 
 
-def within(config: "Config", budget: float) -> "Config":
+def within(config: "Config", budget: float, workdir: Path | None = None) -> "Config":
     """The configuration with the shortest period of its rule that keeps to a budget.
 
     Args:
         config: a configuration whose rule has a period.
         budget: bytes that each worker may send in the whole run.
+        workdir: the run's folder, if it may exist already.
 
     Raises:
         ValueError: if the rule has no period, or sends more with any period.
@@ -324,7 +325,7 @@ def within(config: "Config", budget: float) -> "Config":
     from jaxdist import rules
     from jaxdist.config import build
 
-    run, rule = build(config), config.rule
+    run, rule = build(config, workdir=workdir), config.rule
     if "period" not in rule.options():
         raise ValueError(
             f"bytes_budget={budget:g}: allowed are rules with a period to choose; {run.rule!r} has "

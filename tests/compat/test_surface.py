@@ -138,7 +138,7 @@ def test_the_flags_that_a_warning_names_give_the_old_values(monkeypatch, tmp_pat
     class BuiltError(BaseException):
         pass
 
-    def build(config):
+    def build(config, **_):
         raise BuiltError(config)
 
     monkeypatch.setattr("jaxdist.config.build", build)

@@ -61,7 +61,7 @@ def built(words, num, monkeypatch, folder):
     devices = [types.SimpleNamespace(process_index=i // 4) for i in range(num)]
     cluster = types.SimpleNamespace(devices=lambda: devices, default_backend=lambda: "tpu")
 
-    def with_data(config):
+    def with_data(config, **_):
         if config.data.factory == "tfds":  # CIFAR-10's sizes
             images = np.broadcast_to(np.arange(32, dtype=np.uint8)[:, None], (50_000, 32, 32, 3))
             source = ArraySource(images, np.arange(50_000, dtype=np.int32) % 10)
