@@ -76,6 +76,7 @@ nav:
           - sharpness: reference/sharpness.md
           - losses: reference/losses.md
           - models: reference/models.md
+          - pretrained: reference/pretrained.md
           - data: reference/data.md
           - tasks: reference/tasks.md
           - adversarial: reference/adversarial.md
