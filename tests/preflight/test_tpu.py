@@ -17,7 +17,7 @@ import pytest
 from jaxdist import cli
 from jaxdist.cli import preflight as command
 from jaxdist.config import Mesh, build
-from jaxdist.preflight import CHIPS, target
+from jaxdist.preflight import CHIPS, target, without_data
 from jaxdist.preflight.estimate import sent
 from jaxdist.preflight.programs import QUICK, step_programs
 from jaxdist.training.due import traffic_of
@@ -97,16 +97,16 @@ def test_all_later_steps_run_while_a_late_average_is_on_its_way(on):
 @tpu
 @pytest.mark.slow
 def test_a_step_that_the_compiler_refuses_does_not_fit(capsys):
-    """Each of the 32 sequences has 8192 x 8192 attention weights for each of 8 heads."""
-    words = "--config gpt2 --rule diloco --on v5e:2x2 --data.length 8192 --batch_size 32 --quick"
-    small = "--model.width 64 --model.depth 1 --model.heads 8 --data.path absent.txt"
+    """A head too wide for splash: each of the 256 sequences has 8192 x 8192 attention weights."""
+    words = "--config gpt2 --rule diloco --on v5e:2x2 --data.length 8192 --batch_size 256 --quick"
+    small = "--model.width 264 --model.depth 1 --model.heads 1 --data.path absent.txt"
     with pytest.raises(SystemExit) as ended:
         command.main([*words.split(), *small.split()])
     *_, verdict, last = capsys.readouterr().out.splitlines()
     (report,) = json.loads(last)
     assert ended.value.code == 4
     assert verdict.startswith("Does not fit: the program 'step' needs at least")
-    assert report["missing_bytes"] >= 32 * 8 * 8192**2 * 2 - 16 * 2**30
+    assert report["missing_bytes"] >= 256 * 8192**2 * 2 - 16 * 2**30
     assert report["remedies"][0].startswith("--microbatches")
 
 
@@ -164,6 +164,18 @@ def test_a_scanned_transformer_over_several_chips():
     assert local.attention == "XLA"
     assert sent(local.sendings, between=False) > 0
     assert sent(local.sendings, between=True) == 0
+
+
+@tpu
+@pytest.mark.slow
+@pytest.mark.parametrize("mesh", [Mesh(), Mesh(fsdp=2, tensor=2)], ids=["one chip", "four chips"])
+def test_attention_is_splash_and_holds_no_weights(mesh):
+    model = "model=llama(width=32, depth=1, heads=2, kv_heads=1, mlp_width=32, end_token=0)"
+    data = "data=tokens(path='absent.bin', length=4000, vocabulary=1031)"
+    config, _ = without_data(cli.load("gpt2", [model, data], "diloco"))
+    local = compiled(config, "v5e:2x2", "local step", mesh=mesh, batch_size=2)["local step"]
+    assert local.attention == "splash"
+    assert local.memory.temporaries < 2 * 2 * 4000**2 * 2 / mesh.devices  # the weights in bfloat16
 
 
 @cuda
