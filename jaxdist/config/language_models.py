@@ -166,8 +166,8 @@ def with_kept_tokenizer(config: Config, workdir: str | Path | None) -> Config:
 
 def with_document_masks(config: Config, dataset: Dataset) -> Config:
     """The configuration whose model knows the data's end token, unless these masks are off."""
-    options = config.model.options()
-    if config.model.factory not in FACTORIES or "end_token" not in options:
+    options = config.model.options() if config.model.factory in FACTORIES else {}
+    if "end_token" not in options:
         return config
     chosen = dataset.end_token if options["end_token"] is None else options["end_token"]
     changes: dict[str, Any] = {"end_token": chosen if config.document_masks else None}

@@ -103,8 +103,8 @@ def _temporary(programs: Sequence[Any]) -> int | None:
 
 
 def _attention(programs: Sequence[Any]) -> str | None:
-    """What computes attention on GPUs, where there are two ways; None elsewhere and without any."""
-    if jax.default_backend() != "gpu":
+    """What computes attention on an accelerator; None on a CPU and without any."""
+    if jax.default_backend() == "cpu":
         return None
     texts = [module.to_string() for program in programs for module in program.hlo_modules()]
     kernels = {attention.used(text) for text in texts} - {None}

@@ -64,14 +64,20 @@ OWN = [
 SHORT = ["--steps", "2", "--workers", "2", "--batch_size", "8", "--no-progress"]
 
 
+def put_back(before):
+    """Writes only what has changed, since a write to the table of models goes to `MODELS`."""
+    for slot, table in SLOTS.items():
+        for name in table.keys() - before[slot].keys():
+            del table[name]
+        table.update({name: of for name, of in before[slot].items() if table.get(name) is not of})
+
+
 @pytest.fixture(scope="module")
 def tables():
     """The tables of parts, which are afterwards as they were."""
     before = {slot: dict(table) for slot, table in SLOTS.items()}
     yield SLOTS
-    for slot, table in SLOTS.items():
-        table.clear()
-        table.update(before[slot])
+    put_back(before)
 
 
 @pytest.fixture
@@ -83,9 +89,7 @@ def fresh(monkeypatch):
             del table[name]
     monkeypatch.setattr(own, "_MODULES", {})
     yield
-    for slot, table in SLOTS.items():
-        table.clear()
-        table.update(before[slot])
+    put_back(before)
 
 
 @pytest.fixture(scope="module")

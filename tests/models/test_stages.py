@@ -35,7 +35,8 @@ def model_of(name):
 def test_every_model_for_images_has_maps():
     """But for LeNet-5, whose maps do not cover the image, and the U-Net, which gives masks."""
     image = (16, 16, 1)
-    without = {"mlp": (4,), "transformer": (4,), "tsm": (2, *image), "lenet5": image, "unet": image}
+    without = {"mlp": (4,), "tsm": (2, *image), "lenet5": image, "unet": image}
+    without |= dict.fromkeys(("transformer", "llama", "bert"), (4,))
     assert without.keys() == MODELS.keys() - MAPS.keys()
     for name, shape in without.items():
         model = MODELS[name](shape, 3)
