@@ -24,7 +24,7 @@ beside() {
   "$@" < /dev/null > "$scratch/output" 2>&1 &
   job=$!
   set +m
-  renice -n 10 -g "$job" > /dev/null 2>&1 || true
+  renice -n 5 -g "$job" > /dev/null 2>&1 || true
 }
 
 # Waits for that command, prints its output, and fails if it failed.
