@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from experiments.bench.fault_trials import children
-from jaxdist.training import metrics
+from jaxdist.training import checkpoint, metrics
 from tests.launch.test_launch import LAUNCH, ROOT, environment
 
 SECONDS = 240
@@ -159,10 +159,7 @@ def test_a_run_goes_on_with_half_its_workers_and_with_all_again(tmp_path):
     command += ["--checkpoint_seconds", "0"]
     lines = lambda: [x for x in metrics.read(tmp_path / "metrics.jsonl") if "loss" in x]
     with_ = lambda num, many: lambda: sum(len(x["loss"]) == num for x in lines()) > many
-    complete = lambda: max(
-        (int(p.name) for p in checkpoints.glob("*") if p.name.isdigit()), default=0
-    )
-    checkpoints = tmp_path / "checkpoints"
+    complete = lambda: max(checkpoint.steps_in(tmp_path / "checkpoints"), default=0)
     options = ("--devices-per-process", "2")
     with elastic(2, *command, "--workdir", str(tmp_path), options=options) as launch:
         wait_for(complete, launch)
