@@ -77,9 +77,11 @@ ADAPTERS: dict[str, Callable[[], Any]] = {
     "Means": lambda: means,
     "check_budget": lambda: check_budget,
     "choice": lambda: choice,
+    "chunk_shapes": lambda: importlib.import_module("jaxdist._compat.evaluation").chunk_shapes,
     "image": lambda: image,
     "integer": lambda: integer,
     "integers": lambda: integers,
+    "placed": lambda: importlib.import_module("jaxdist._compat.evaluation").placed,
     "rate": lambda: rate,
 }
 """By old name, a function that returns the adapter, so that JAX is imported only on use."""

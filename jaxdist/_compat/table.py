@@ -171,6 +171,8 @@ ADAPTED: dict[str, str] = {
     "jaxdist.models.checks.integers": "jaxdist.checks.check_sizes",
     "jaxdist.models.checks.rate": 'jaxdist.checks.check_fraction(name, value, "[0, 1)")',
     "jaxdist.topology.matcha.check_budget": 'jaxdist.checks.check_fraction("budget", budget)',
+    "jaxdist.training.evaluate.chunk_shapes": "jaxdist.training.evaluate.programs",
+    "jaxdist.training.evaluate.placed": "jaxdist.training.evaluate.programs",
 }
 """Names whose replacement takes other arguments; `adapters.ADAPTERS` has an entry for each."""
 

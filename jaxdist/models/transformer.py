@@ -77,7 +77,7 @@ class Block(stack.Block):
         x = layers.split_examples(x)
         return x + self.dropout(self.down(jax.nn.gelu(self.up(self.norm2(x)))))
 
-    def attend(self, qkv, segments):
+    def attend(self, qkv, segments=None):
         batch, length, _ = qkv.shape
         if self.by_head:
             q, k, v = jnp.unstack(qkv.reshape(batch, length, self.heads, 3, -1), axis=3)

@@ -13,6 +13,7 @@ import numpy as np
 from jax.sharding import NamedSharding, PartitionSpec
 
 from jaxdist import models, rules, stacked
+from jaxdist._compat import names as old_names
 from jaxdist.data import Loader, Source, subsets
 from jaxdist.training import data_record
 from jaxdist.training.eval_batches import Batches, largest_array
@@ -378,3 +379,6 @@ def _pool(statistics: Any) -> Any:
         return {name: _pool(child) for name, child in statistics.items()}
     mean, var = statistics["mean"], statistics["var"]
     return {"mean": mean.mean(0), "var": var.mean(0) + mean.var(0)}
+
+
+old_names.keep(__name__)
