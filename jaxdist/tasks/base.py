@@ -73,6 +73,25 @@ class Headline(NamedTuple):
         return -value if self.higher_is_better else value
 
 
+class Split(NamedTuple):
+    """Divides a model's parameters into those that are trained and those that are frozen.
+
+    All three are pure functions. `jaxdist.tasks.freeze` makes a split from path patterns.
+
+    Attributes:
+        divide: `divide(params, key) -> (trained, frozen)` of the whole model's first parameters.
+            Either part may have new leaves, such as an adapter's factors. A frozen leaf that is a
+            leaf of `params`, as it is or after `astype`, is read straight from the run's start.
+        join: `join(trained, frozen) -> params`, what the task's functions get in training.
+        merge: `merge(trained, frozen) -> params`, plain parameters like those of `Task.init`, for
+            exports and predictions. It is called on NumPy arrays, outside `jax.jit`.
+    """
+
+    divide: Callable[[Params, jax.Array], tuple[Params, Params]]
+    join: Callable[[Params, Params], Params]
+    merge: Callable[[Params, Params], Params]
+
+
 class Task(NamedTuple):
     """A problem, as functions of one worker: what is learned, and how well it was.
 
@@ -110,6 +129,8 @@ class Task(NamedTuple):
         model: the network, whose feature maps `jaxdist.explain.view_of` offers; or None.
         weight: `weight(batch) -> scalar`, the number of terms that `loss` averages, such as the
             unmasked tokens. Microbatches are weighted by it. None weights them equally.
+        split: which parameters are trained; None for all. `init` and the other functions are still
+            those of the whole model.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -127,6 +148,7 @@ class Task(NamedTuple):
     pixel_range: Callable[[], tuple[float, float]] | None = None
     model: Model | None = None
     weight: Callable[[Batch], jax.Array] | None = None
+    split: Split | None = None
 
     @property
     def sample(self) -> Callable[[Params, State, Batch, jax.Array], Any] | None:
