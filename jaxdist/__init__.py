@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         workers,
     )
     from jaxdist.config import load
+    from jaxdist.generation import sample
     from jaxdist.workers import Workers
 
 __all__ = [
@@ -76,6 +77,7 @@ __all__ = [
     "recipes",
     "robust",
     "rules",
+    "sample",
     "sharpness",
     "stacked",
     "tasks",
@@ -88,7 +90,7 @@ __all__ = [
 
 _old_modules.install(__name__)
 
-_FROM = {"Workers": "workers", "load": "config"}
+_FROM = {"Workers": "workers", "load": "config", "sample": "generation"}
 
 
 def __getattr__(name: str) -> Any:

@@ -13,6 +13,7 @@ COMMANDS = {
     "sweep": "train several recipes, rules or seeds and compare them",
     "report": "write an HTML page about runs",
     "export": "write a run's model to a .safetensors or .npz file",
+    "sample": "continue a text with a run's or a pretrained language model",
     "prepare": "download and prepare a tensorflow-datasets data set",
     "tokenize": "tokenise text into shards for training a language model",
     "preflight": "estimate memory, communication and step time on accelerators",

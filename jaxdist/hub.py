@@ -1,6 +1,7 @@
 """The files of a published model, on the Hugging Face hub or in a folder."""
 
 import re
+from http import HTTPStatus
 from pathlib import Path
 
 from jaxdist import storage
@@ -55,12 +56,20 @@ def download(address: str, name: str) -> Path | None:
     model, revision = parts.groups()
     try:
         return Path(client.hf_hub_download(model, name, revision=revision))
-    except errors.LocalEntryNotFoundError:
+    except errors.LocalEntryNotFoundError as error:
         knows = lambda name: client.try_to_load_from_cache(model, name, revision=revision)
         is_model_cached = knows("config.json") or knows("model.safetensors")
         if knows(name) or (constants.HF_HUB_OFFLINE and is_model_cached):
             return None  # the cache records its absence, or is all that the user wants to be used
-        why = f"{name} is not cached, and the hub cannot be reached or denies access"
+        status = getattr(getattr(error.__cause__, "response", None), "status_code", None)
+        if status == HTTPStatus.NOT_FOUND:  # a mirror does not say what is missing
+            if is_model_cached:
+                return None
+            why = f"{name} was not found (HTTP 404): check the model's name and revision"
+        elif status is not None:
+            why = f"{name} is not cached, and the hub answered with HTTP {status}"
+        else:
+            why = f"{name} is not cached, and the hub cannot be reached"
     except errors.EntryNotFoundError:
         return None
     except errors.GatedRepoError:

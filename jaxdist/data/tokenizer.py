@@ -172,7 +172,20 @@ class Tokenizer:
     def text_bytes(self, ids: np.ndarray) -> int:
         """The UTF-8 bytes of the text of some ids, without the tokens that frame documents."""
         own = ids[~np.isin(ids, [self.end, *self.begin])]
-        return len(self._core.decode(own.tolist(), skip_special_tokens=False).encode())
+        return len(self.decode(own.tolist()).encode())
+
+    def encode_prompt(self, text: str, special: bool = True) -> list[int]:
+        """The ids of a document's beginning: as from `encode`, but no end token is added.
+
+        The list is empty if the text itself has no tokens.
+        """
+        self._core.encode_special_tokens = not special
+        (ids,) = self._encode([text])
+        return self.begin + ids if ids and ids[: len(self.begin)] != self.begin else ids
+
+    def decode(self, ids: Sequence[int]) -> str:
+        """The text of some ids, with that of special tokens."""
+        return self._core.decode([*ids], skip_special_tokens=False)
 
     def encode(self, documents: Iterable[Document], special: bool = True) -> Iterator[Encoded]:
         """The ids of documents, each between `begin` and `end` unless its text supplies them.

@@ -11,8 +11,8 @@ from flax import nnx
 
 from jaxdist import checks
 from jaxdist.models import layers, stack
-from jaxdist.models.attention import causal_attention
 from jaxdist.models.functional import Model, functional
+from jaxdist.models.kv_cache import UNCACHED, Attention
 from jaxdist.models.stack import DEVIATION
 from jaxdist.models.transformer import rotate
 
@@ -115,20 +115,22 @@ class Block(stack.Block):
         self.down = last(a.mlp_width, bias=a.mlp_bias)
         self.dropout = layers.dropout(dropout, rngs)
 
-    def transform(self, x: jax.Array, mask: jax.Array | None) -> jax.Array:
-        x = x + self.dropout(self.out(self.attend(self.norm1(x), mask)))
+    def transform(
+        self, x: jax.Array, mask: jax.Array | None, attention: Attention = UNCACHED
+    ) -> jax.Array:
+        x = x + self.dropout(self.out(self.attend(self.norm1(x), mask, attention)))
         x = layers.split_examples(x)
         h = self.norm2(x)
         return x + self.dropout(self.down(jax.nn.silu(self.gate(h)) * self.up(h)))
 
-    def attend(self, x: jax.Array, segments: jax.Array | None) -> jax.Array:
+    def attend(self, x: jax.Array, segments: jax.Array | None, attention: Attention) -> jax.Array:
         a, tokens = self.architecture, x.shape[:2]
         projections = self.query, self.key, self.value
         q, k, v = (project(x).reshape(*tokens, -1, a.head_size) for project in projections)
         if a.qk_norm:
             q, k = self.query_norm(q), self.key_norm(k)
-        q, k = rotate(q, a.frequencies()), rotate(k, a.frequencies())
-        return causal_attention(q, k, v, segments).reshape(*tokens, -1)
+        q, k = (rotate(each, a.frequencies(), attention.start) for each in (q, k))
+        return attention(q, k, v, segments).reshape(*tokens, -1)
 
 
 class Llama(stack.Decoder):

@@ -1,6 +1,6 @@
 """Blocks that are alike: one after the other in a loop, and their activations computed anew."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
@@ -57,18 +57,26 @@ class Scanned(nnx.Module):
 
     def __call__(self, x: jax.Array) -> jax.Array:
         """All blocks."""
+        return self.scan(lambda block, x, _: (block(x), None), x, None)[0]
+
+    def scan(self, call: Callable[[Any, Any, Any], Any], x: Any, inputs: Any) -> tuple[Any, Any]:
+        """Runs `x, output = call(block, x, input)` for each block, as `lax.scan` does.
+
+        Returns:
+            The last x, and the outputs. Like `inputs`, they have a leading axis of the blocks.
+        """
         graphdef = nnx.graphdef(self.stacked)
         streams = nnx.to_pure_dict(nnx.state(self.stacked, nnx.RngState))
         params = nnx.to_pure_dict(nnx.state(self.stacked, nnx.Param))
 
         def one(x, block):
-            i, params = block
+            i, params, given = block
             own = jax.tree.map(lambda s: jax.random.fold_in(s, i) if _is_key(s) else s, streams)
-            return nnx.merge(graphdef, own, params)(x), None
+            return call(nnx.merge(graphdef, own, params), x, given)
 
         number = len(jax.tree.leaves(params)[0])
         step = jax.checkpoint(one, prevent_cse=False) if self.remat else one
-        return lax.scan(step, x, (jnp.arange(number), params))[0]
+        return lax.scan(step, x, (jnp.arange(number), params, inputs))
 
 
 def rematerialized(block: nnx.Module, x: jax.Array) -> jax.Array:

@@ -11,6 +11,7 @@ from flax import nnx
 
 from jaxdist import checks
 from jaxdist.models import layers
+from jaxdist.models.kv_cache import Cache, CachedAttention, KeysValues, Step
 from jaxdist.models.scanned import Scanned, rematerialized
 
 DEVIATION = 0.02
@@ -111,11 +112,44 @@ class Decoder(Stack):
         x = layers.look_up(self.embed, tokens)
         if self.positions is not None:
             x = x + position_rows(self.positions, tokens)
-        x = self.dropout(layers.split_examples(x))
+        x, documents = self.dropout(layers.split_examples(x)), self.documents(tokens)
+        return x if documents is None else Masked(x, documents)
+
+    def documents(self, tokens: jax.Array) -> jax.Array | None:
+        """The number of each token's document, `[B, T]`; None without an end token."""
         if self.end_token is None:
-            return x
+            return None
         ends = (tokens == self.end_token).astype(jnp.int32)
-        return Masked(x, jnp.cumsum(ends, axis=1) - ends)
+        return jnp.cumsum(ends, axis=1) - ends
+
+    def __call__(self, x: jax.Array | Step) -> Any:
+        """The logits of tokens `[B, T]`, or `decode` of a `Step`."""
+        return self.decode(x) if isinstance(x, Step) else super().__call__(x)
+
+    def decode(self, step: Step) -> tuple[jax.Array, Cache]:
+        """The logits `[B, V]` at the step's position, and the cache up to that position."""
+        tokens, position, cache = step
+        documents = self.documents(tokens)
+        places = jnp.arange(tokens.shape[1]) if cache is None else jnp.reshape(position, 1)
+        x = layers.look_up(self.embed, tokens[:, places])
+        if self.positions is not None:
+            x = x + layers.look_up(self.positions, places)[None]
+
+        def through(block: Any, x: jax.Array, own: KeysValues | None) -> tuple[jax.Array, Any]:
+            attention = CachedAttention(own, position)
+            x = block.transform(x, documents, attention)
+            return x, attention.cache
+
+        if isinstance(self.blocks, Scanned):
+            x, updated = self.blocks.scan(through, x, cache)
+        else:
+            assert isinstance(self.blocks, nnx.List)
+            earlier: Any = cache or [None] * len(self.blocks)
+            updated = []
+            for block, own in zip(self.blocks, earlier, strict=True):
+                x, own = through(block, x, own)
+                updated.append(own)
+        return self.logits(x[:, position, None] if cache is None else x)[:, 0], updated
 
     def logits(self, x: jax.Array) -> jax.Array:
         """`[B, T, V]`."""

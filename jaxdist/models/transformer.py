@@ -10,8 +10,8 @@ from flax import nnx
 
 from jaxdist import checks
 from jaxdist.models import layers, stack
-from jaxdist.models.attention import causal_attention
 from jaxdist.models.functional import Model, functional
+from jaxdist.models.kv_cache import UNCACHED
 from jaxdist.models.stack import DEVIATION
 
 Positions = Literal["learned", "rotary"]
@@ -29,12 +29,15 @@ SIZES: dict[str, tuple[int, int, int]] = {
 124M, 355M, 774M and 1.5B are GPT-2's own sizes."""
 
 
-def rotate(x: jax.Array, frequency: np.ndarray | None = None) -> jax.Array:
+def rotate(
+    x: jax.Array, frequency: np.ndarray | None = None, start: jax.Array | None = None
+) -> jax.Array:
     """Rotary positions: turns the pairs (x_i, x_{i + D/2}) by the angle t / 10000^(2 i / D).
 
     Args:
         x: queries or keys [B, T, heads, D], D even.
         frequency: the angle per position of each pair, [D / 2], in place of 10000^(-2 i / D).
+        start: the position t of the first token; None is 0.
 
     Returns:
         The same shape.
@@ -44,7 +47,8 @@ def rotate(x: jax.Array, frequency: np.ndarray | None = None) -> jax.Array:
     """
     length, size = x.shape[1], x.shape[3]
     turn = 10000.0 ** (-jnp.arange(0, size, 2) / size) if frequency is None else frequency
-    angle = jnp.outer(jnp.arange(length), jnp.asarray(turn))[None, :, None, :]
+    places = jnp.arange(length) if start is None else start + jnp.arange(length)
+    angle = jnp.outer(places, jnp.asarray(turn))[None, :, None, :]
     cos, sin = jnp.cos(angle), jnp.sin(angle)
     a, b = jnp.split(x, 2, axis=-1)
     return jnp.concatenate([a * cos - b * sin, a * sin + b * cos], axis=-1).astype(x.dtype)
@@ -71,21 +75,21 @@ class Block(stack.Block):
         self.down = layers.dense(mlp_width, width, rngs, deviation=residual_deviation)
         self.dropout = layers.dropout(dropout, rngs)
 
-    def transform(self, x, mask):
+    def transform(self, x, mask, attention=UNCACHED):
         project = self.qkv_by_head if self.by_head else self.qkv
-        x = x + self.dropout(self.out(self.attend(project(self.norm1(x)), mask)))
+        x = x + self.dropout(self.out(self.attend(project(self.norm1(x)), mask, attention)))
         x = layers.split_examples(x)
         return x + self.dropout(self.down(jax.nn.gelu(self.up(self.norm2(x)))))
 
-    def attend(self, qkv, segments=None):
+    def attend(self, qkv, segments=None, attention=UNCACHED):
         batch, length, _ = qkv.shape
         if self.by_head:
             q, k, v = jnp.unstack(qkv.reshape(batch, length, self.heads, 3, -1), axis=3)
         else:
             q, k, v = jnp.unstack(qkv.reshape(batch, length, 3, self.heads, -1), axis=2)
         if self.rotary:
-            q, k = rotate(q), rotate(k)
-        return causal_attention(q, k, v, segments).reshape(batch, length, -1)
+            q, k = rotate(q, start=attention.start), rotate(k, start=attention.start)
+        return attention(q, k, v, segments).reshape(batch, length, -1)
 
 
 class Transformer(stack.Decoder):
