@@ -2,8 +2,14 @@
 
 # uv compiles no bytecode, so Python must keep what it compiles for the processes that follow.
 unset PYTHONDONTWRITEBYTECODE
-# Tracing and compiling allocate many small blocks. Other C libraries ignore this variable.
+# Tracing and compiling allocate many small blocks, which mimalloc does faster than glibc.
 export GLIBC_TUNABLES=${GLIBC_TUNABLES-glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000}
+find_mimalloc() {
+  local found
+  found=$(/sbin/ldconfig -p 2> /dev/null | awk '$1 == "libmimalloc.so.2" { print $NF; exit }' || true)
+  [ -z "$found" ] || export LD_PRELOAD=${LD_PRELOAD-$found}
+}
+find_mimalloc
 
 scratch=$(mktemp -d)
 job=""

@@ -34,8 +34,8 @@ class Environment:
 
     @property
     def variables(self):
-        """A user's environment variables, without the tests' compiler flags and caches."""
-        ours = ("JAX_", "XLA_", "TESTS_", "PYTHON", "MPLBACKEND")
+        """A user's environment variables, without the tests' compiler flags, caches and malloc."""
+        ours = ("JAX_", "XLA_", "TESTS_", "PYTHON", "MPLBACKEND", "LD_PRELOAD", "GLIBC_TUNABLES")
         kept = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
         offline = {"PIP_NO_INDEX": "1", "JAX_PLATFORMS": "cpu", "TPU_SKIP_MDS_QUERY": "1"}
         return kept | offline
