@@ -91,7 +91,7 @@ def _task(task: Any, dataset: Any, changes: dict[str, Any]) -> Any:
     arguments = _of_task(task, ValueError) | changes | {"dataset": dataset}
     test_loss = arguments["test_loss"]
     arguments["test_loss"] = test_loss or arguments["loss"]
-    task = resolve("jaxdist.tasks.supervised.supervised")(**arguments)
+    task = resolve("jaxdist.tasks.supervised.supervised")(**arguments)._replace(split=task.split)
     task.loss.given_to_run = {"test_loss": test_loss}
     return task
 

@@ -28,6 +28,7 @@ common overrides:
   --rule.period N       local steps between syncs
   --seed N              random seed
   --start PATH          initial parameters: a run, an export or a pretrained model (hf://...)
+  --lora.rank N         train low-rank adapters only; --freeze PATTERN... freezes parameters
 
 Every value of a recipe is a flag: `jaxdist train --config NAME --help` lists them all.
 
@@ -82,6 +83,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
             progress: Show a progress bar.
             profile: Trace a few early steps into WORKDIR/profile, for XProf and Perfetto.
             allow_changed_data: Resume although the data differs from what the run was trained on.
+            base: When resuming, another copy of the model whose weights the run froze.
             unfinished_status: Exit status of a run that saved and stopped early on SIGTERM. Use 75
                 so that a scheduler can tell it from a finished run.
             traceback: Show the full traceback of an error.
@@ -97,6 +99,7 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
         progress: bool = True
         profile: bool = False
         allow_changed_data: bool = False
+        base: str | None = None
         unfinished_status: int = 0
         traceback: bool = False
 
@@ -114,7 +117,8 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
     run = record.continued(given.workdir, run)
     finished = record.finished(given.workdir, run) is not None
     shown = {"progress": arguments.progress, "profile": arguments.profile}
-    summary = train(run, given.workdir, allow_changed_data=arguments.allow_changed_data, **shown)
+    resuming = {"allow_changed_data": arguments.allow_changed_data, "base": arguments.base}
+    summary = train(run, given.workdir, **resuming, **shown)
     if (diverged := record.divergence(given.workdir)) is not None:  # finished by jaxdist 0.2.0
         raise diverged
     if multihost.is_main():

@@ -4,6 +4,7 @@ A `Config` has a `Component` for each part: a factory and its options, which `co
 `register` adds to. `build` makes the run, `load` opens one that was trained.
 """
 
+from jaxdist.config.adapters import Lora
 from jaxdist.config.building import build, load, paced
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import (
@@ -25,6 +26,7 @@ __all__ = [
     "Component",
     "Config",
     "Federated",
+    "Lora",
     "Mesh",
     "build",
     "component",

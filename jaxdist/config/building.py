@@ -27,6 +27,7 @@ from jaxdist.models import Model
 from jaxdist.training import Loaded, Run, Start, targets
 from jaxdist.training.pretrained_start import PretrainedStart
 from jaxdist.training.rates import Stretched
+from jaxdist.training.run_start import RunStart
 from jaxdist.training.way import Way
 from jaxdist.training.ways import EveryStep, Overlap, Rounds
 from jaxdist.workers import Workers
@@ -53,10 +54,9 @@ def paced(
     config: Config, devices: Sequence[jax.Device] | None = None, workdir: str | Path | None = None
 ) -> tuple[Run, Timeline | None]:
     """`build`, and the run's timeline on its virtual clock, None without one."""
-    config, is_pretrained = language_models.resolve(config, workdir)
+    config, kind = language_models.resolve(config, workdir)
     run, timeline = _budgeted(config, devices, workdir)
-    if is_pretrained and config.start is not None:
-        run = dataclasses.replace(run, start=PretrainedStart(config.start, config.start_prefix))
+    run = dataclasses.replace(run, start=_start(config, kind))
     resumed = functools.partial(_resumed, config, devices, workdir, run)
     return dataclasses.replace(run, resumed=resumed), timeline
 
@@ -104,7 +104,13 @@ def _budgeted(
     return _paced(dataclasses.replace(config, clock=longest, steps=steps), described, devices)
 
 
-def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None) -> Loaded:
+def load(
+    workdir: str | Path,
+    run: Run | None = None,
+    *,
+    step: int | None = None,
+    base: str | Path | None = None,
+) -> Loaded:
     """The run in a folder, its task, and the models of one of its checkpoints.
 
     It is opened on the devices that there are here, whatever it was trained on, and without its
@@ -118,6 +124,7 @@ def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None
         run: the run itself, if it was not built of a configuration; else that of the folder's
             `config.json` is built.
         step: of a checkpoint that is kept; None for the last one.
+        base: another copy of the model whose weights the run froze, if that has moved.
 
     Returns:
         A `jaxdist.training.Loaded`: `.mean`, `.center` and `.worker(i)` are points (params, state),
@@ -127,7 +134,7 @@ def load(workdir: str | Path, run: Run | None = None, *, step: int | None = None
         ValueError: if the folder holds no run or no such checkpoint, one that is damaged, or a part
             of the run is of a user's own file that was not run.
     """
-    return opening.open_run(workdir, run, step, build)
+    return opening.open_run(workdir, run, step, build, base)
 
 
 def _paced(
@@ -229,7 +236,6 @@ def _run(
         "checkpoint_seconds": config.checkpoint_seconds,
         "revive_every": config.revive_every,
         "until": until,
-        "start": _start(config),
         "read_ahead": config.read_ahead,
         "read_processes": config.read_processes,
         "tensorboard": config.tensorboard,
@@ -264,10 +270,14 @@ def _check_shares(config: Config, options: dict[str, Any]) -> None:
         )
 
 
-def _start(config: Config) -> Start | None:
+def _start(config: Config, kind: language_models.Kind | None) -> Start | None:
     if config.start is None:
         return None
+    if kind == "pretrained":
+        return PretrainedStart(config.start, config.start_prefix)
     read = functools.partial(opening.read_start, config.start, config.start_from, build)
+    if kind == "run":
+        return RunStart(config.start, read, config.start_prefix)
     return Start(read, config.start_prefix)
 
 

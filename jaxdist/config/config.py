@@ -12,6 +12,7 @@ from jaxdist import storage
 from jaxdist._compat import configs as old_configs
 from jaxdist._compat.table import VALUES as OLD_VALUES
 from jaxdist.checks import check_above, check_fraction, check_integer, check_least
+from jaxdist.config.adapters import Lora, as_patterns
 from jaxdist.config.cohort import Federated
 from jaxdist.config.components import SLOTS, Component, component, read_plain
 from jaxdist.config.mesh import Mesh
@@ -29,6 +30,7 @@ _OF_START = ("start", "start_from", "start_prefix")
 _UNLESS_DEFAULT = (
     *("until", "checkpoint_seconds", "precision"),
     *("eval_models", "eval_examples", "validation", "document_masks"),
+    *("freeze", "frozen_precision"),
 )
 
 
@@ -71,6 +73,10 @@ class Config:
             folder). A language model also sets the architecture and the tokenizer.
         precision: Compute precision of the layers. bf16 is mixed precision: parameters, norms,
             losses, statistics, optimizer and rule stay in float32.
+        freeze: Do not train the parameters whose path matches one of these patterns, such as embed
+            or 'blocks/[0-3]'. A leading '!' exempts, so '*' '!head' trains the head alone. With
+            LoRA, the matching layers get no adapters.
+        frozen_precision: Type in which frozen weights are held. bf16 halves their memory.
         microbatches: Gradient accumulation: split each worker's batch into this many equal parts
             and average their gradients, to save memory.
         eval_every: Steps between evaluations. 0 evaluates only at the end.
@@ -145,6 +151,7 @@ class Config:
     clock: Clock = dataclasses.field(default_factory=Clock)
     mesh: Mesh = Mesh()  # noqa: RUF009 (it is frozen)
     federated: Federated = dataclasses.field(default_factory=Federated)
+    lora: Lora = Lora()  # noqa: RUF009 (it is frozen)
     workers: int = 8
     epochs: float = 10.0
     steps: int | None = None
@@ -153,6 +160,8 @@ class Config:
     seed: int = 0
     start: str | None = None
     precision: Literal["float32", "bf16"] = "float32"
+    freeze: tuple[str, ...] = ()
+    frozen_precision: Literal["float32", "bf16"] = "float32"
     microbatches: int = 1
     eval_every: int = 100
     eval_models: tuple[str, ...] = EVAL_MODELS
@@ -182,6 +191,7 @@ class Config:
 
     def __post_init__(self):
         object.__setattr__(self, "overlap", old_configs.value("overlap", self.overlap))
+        object.__setattr__(self, "freeze", as_patterns(self.freeze))
         least = {"batch_size": 1, "microbatches": 1, "steps": 1, "eval_examples": 1}
         for field in dataclasses.fields(self):
             value = getattr(self, field.name)
@@ -230,6 +240,8 @@ class Config:
                 del plain[name]
         if self.start is None:  # as in the runs that were made before there was one
             plain = {name: value for name, value in plain.items() if name not in _OF_START}
+        if self.lora == Lora():
+            del plain["lora"]
         if self.teacher.factory == "none":
             del plain["teacher"]
         if self.algorithm == component("algorithm", "none"):  # as before there were any
@@ -247,7 +259,7 @@ def from_plain(plain: Mapping[str, Any]) -> Config:
     for name in plain:
         lookup(fields, name, "config key")
     parts = {slot: read_plain(slot, plain[slot]) for slot in SLOTS if slot in plain}
-    nested = {"augment": Augment, "clock": Clock, "mesh": Mesh, "federated": Federated}
+    nested = {kind.__name__.lower(): kind for kind in (Augment, Clock, Mesh, Federated, Lora)}
     read = {name: kind(**plain.get(name, {})) for name, kind in nested.items()}
     read |= {name: tuple(plain[name]) for name in ("start_prefix",) if name in plain}
     read |= {name: new[plain[name]] for name, new in OLD_VALUES.items() if plain.get(name) in new}

@@ -63,6 +63,11 @@ def _without_effect(config: Config, run: Run) -> Iterator[tuple[Collection[str],
         yield ["document_masks"], f"the model {run.description['model']['factory']} is no decoder"
     if not config.document_masks:
         yield ["model.end_token"], "document masks are off"
+    if config.lora.rank is None:
+        options = [f"lora.{name}" for name in vars(config.lora) if name != "rank"]
+        yield options, "LoRA is off without --lora.rank"
+        if not config.freeze:
+            yield ["frozen_precision"], "nothing is frozen without --freeze or --lora.rank"
     if config.start is None:
         yield ["start_from", "start_prefix"], "the run begins from its initialiser without --start"
     elif isinstance(run.start, PretrainedStart) or portable.is_one_model(config.start):

@@ -4,9 +4,9 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-from jaxdist import pretrained, storage
+from jaxdist import hub, pretrained, storage
 from jaxdist.config.components import Component, component, read_plain
 from jaxdist.config.config import Config
 from jaxdist.data import Dataset
@@ -17,6 +17,8 @@ FACTORIES = ("transformer", "llama", "bert")
 """The models that have a Hugging Face format."""
 
 PLACEHOLDER = "pretrained"
+
+Kind = Literal["pretrained", "run"]
 
 _OWN = ("scan", "remat", "dropout", "end_token", "head")
 """The options of a model that the user chooses, whatever its architecture."""
@@ -30,7 +32,8 @@ class _Origin(NamedTuple):
     model: Component
     vocabulary: int | None
     end_token: int | None
-    has_tokenizer: bool
+    tokenizer: str | None
+    is_run: bool = False
 
 
 def resolved(config: Config, workdir: str | Path | None = None) -> Config:
@@ -49,63 +52,112 @@ def resolved(config: Config, workdir: str | Path | None = None) -> Config:
     return resolve(config, workdir)[0]
 
 
-def resolve(config: Config, workdir: str | Path | None) -> tuple[Config, bool]:
-    """`resolved`, and whether the start is a language model."""
+def resolve(config: Config, workdir: str | Path | None) -> tuple[Config, Kind | None]:
+    """`resolved`, and the kind of language model that the start is, if it is one."""
     origin = None
     if config.start is not None and config.model.factory in (PLACEHOLDER, *FACTORIES):
         origin = _origin(config, config.start, workdir)
     if origin is None:
         if config.model.factory == PLACEHOLDER:
             raise ValueError(_needs_start(config.start))
-        return config, False
+        return config, None
     if workdir is not None and config.data.options().get("path") == "":  # preflight needs none
         raise ValueError("--data.path needs the text to train on: text, JSON Lines or Parquet")
     changes: dict[str, Any] = {}
     if "vocabulary" in config.data.options() and origin.vocabulary is not None:
         changes["vocabulary"] = origin.vocabulary
-    if config.data.factory == "tokenized" and origin.has_tokenizer:
-        changes["tokenizer"] = config.data.options()["tokenizer"] or config.start
+    if config.data.factory == "tokenized" and origin.tokenizer is not None:
+        changes["tokenizer"] = config.data.options()["tokenizer"] or origin.tokenizer
     data = dataclasses.replace(config.data, **changes)
-    return dataclasses.replace(config, model=_model(config, origin), data=data), True
+    config = dataclasses.replace(config, model=_model(config, origin), data=data)
+    return config, "run" if origin.is_run else "pretrained"
 
 
 def _needs_start(start: str | None) -> str:
     example = (
-        "a model on the Hugging Face hub, such as hf://HuggingFaceTB/SmolLM2-135M, or its folder"
+        "a model on the Hugging Face hub, such as hf://HuggingFaceTB/SmolLM2-135M, its folder, or "
+        "the folder of a run that trained a language model"
     )
     if start is None:
         return f"this configuration fine-tunes a pretrained language model: --start needs {example}"
-    return (
-        f"start={start!r} is not a language model with a config.json: expected {example}. To start "
-        f"from a run, first write its model with `jaxdist export RUN OUT --format hf`"
-    )
+    return f"start={start!r} is not a language model with a config.json: expected {example}"
 
 
 def _origin(config: Config, start: str, workdir: str | Path | None) -> _Origin | None:
     saved = None if workdir is None else record.trained_config(workdir)
     if workdir is not None and saved is not None and saved.get("start") == start:
-        if not hf_files.has(workdir, hf_files.CONFIG):
-            return None
-        model, data = saved["model"], saved["data"]
-        inherited = data.get("vocabulary"), model.get("end_token"), data.get("tokenizer") == start
-        return _Origin(read_plain("model", model), *inherited)
+        return _saved_origin(config, start, storage.located(workdir), saved)
     if not pretrained.is_language_model(start):
-        return None
+        return _run_origin(config, start) if config.model.factory == PLACEHOLDER else None
     source = pretrained.open(start)
     factory, options, vocabulary, longest = source.architecture()
-    length = config.data.options().get("length")
-    if isinstance(length, int) and length > longest:
-        raise ValueError(
-            f"data.length={length} is beyond the {longest:,} positions of {start}: use "
-            f"--data.length {longest} or less"
-        )
-    if has_tokenizer := source.file(hf_files.TOKENIZER) is not None:
-        _check_tokenizer(config, start)
+    _check_length(config, longest)
+    if (tokenizer := start if source.file(hf_files.TOKENIZER) else None) is not None:
+        _check_tokenizer(config, tokenizer)
     end = source.config.get("eos_token_id")
     end = next(iter(end), None) if isinstance(end, list) else end
     known = isinstance(end, int) and 0 <= end < vocabulary
     model = component("model", factory, **options)
-    return _Origin(model, vocabulary, end if known else None, has_tokenizer)
+    return _Origin(model, vocabulary, end if known else None, tokenizer)
+
+
+def _saved_origin(
+    config: Config, start: str, workdir: Path, saved: Mapping[str, Any]
+) -> _Origin | None:
+    """The origin as a run that is resumed has recorded it."""
+    is_run = "which" in (record.read_json(workdir / record.CONFIG).get("start") or {})
+    if config.model.factory != PLACEHOLDER and (
+        is_run or not hf_files.has(workdir, hf_files.CONFIG)
+    ):
+        return None
+    model, data = saved["model"], saved["data"]
+    inherited = _tokenizer_of_run(start) if is_run else start
+    tokenizer = inherited if data.get("tokenizer") == inherited else None
+    of_tokens = data.get("vocabulary"), model.get("end_token"), tokenizer
+    return _Origin(read_plain("model", model), *of_tokens, is_run)
+
+
+def _run_origin(config: Config, start: str) -> _Origin | None:
+    """The origin of a start that is the folder of a language model's run; None for others."""
+    saved = None if hub.is_address(start) else record.trained_config(start)
+    if saved is None or saved.get("model", {}).get("factory") not in FACTORIES:
+        return None
+    if (recorded := record.recorded_data(start)) is None:
+        raise ValueError(
+            f"the run {start} was saved before jaxdist 0.3.0 and has not recorded its vocabulary: "
+            f"write its model with `jaxdist export RUN OUT --format hf`, and start from OUT"
+        )
+    model = read_plain("model", saved["model"])
+    options = model.options()
+    changes: dict[str, Any] = {}
+    if options.get("positions", "rotary" if model.factory == "llama" else "learned") == "learned":
+        changes["max_length"] = options["max_length"] or recorded["fields"]["input_shape"][0]
+    if longest := (options | changes)["max_length"]:
+        _check_length(config, longest)
+    tokenizer = _tokenizer_of_run(start) if hf_files.has(start, hf_files.TOKENIZER) else None
+    if tokenizer is not None:
+        _check_tokenizer(config, tokenizer)
+    elif saved["data"]["factory"] == "text" and config.data.factory == "tokenized":
+        raise ValueError(
+            f"the run {start} was trained on bytes, without a tokenizer: use "
+            f"--with \"data=text(path='FILE')\""
+        )
+    vocabulary = options.get("vocabulary") or recorded["fields"]["num_classes"]
+    model = dataclasses.replace(model, **changes)
+    return _Origin(model, vocabulary, options.get("end_token"), tokenizer, is_run=True)
+
+
+def _tokenizer_of_run(start: str) -> str:
+    return f"{start.rstrip('/')}/{hf_files.FOLDER}"
+
+
+def _check_length(config: Config, longest: int) -> None:
+    length = config.data.options().get("length")
+    if isinstance(length, int) and length > longest:
+        raise ValueError(
+            f"data.length={length} is beyond the {longest:,} positions of {config.start}: use "
+            f"--data.length {longest} or less"
+        )
 
 
 def _check_tokenizer(config: Config, start: str) -> None:
@@ -131,6 +183,8 @@ def _model(config: Config, origin: _Origin) -> Component:
     given, architecture = config.model, origin.model
     takes = architecture.options().keys()
     own = {name: value for name, value in given.options().items() if name in _OWN}
+    if origin.is_run:
+        del own["scan"]  # the parameters of a run are stacked or not, once and for all
     if "end_token" in takes and own.get("end_token") is None:
         own["end_token"] = None if config.data.factory == "tokenized" else origin.end_token
     if architecture.factory == "bert":
@@ -140,7 +194,7 @@ def _model(config: Config, origin: _Origin) -> Component:
                 f"'language_model' predicts: start from a decoder, or use "
                 f"--with task=classification"
             )
-        own.setdefault("head", "sequence")
+        own.setdefault("head", architecture.options()["head"] if origin.is_run else "sequence")
     model = dataclasses.replace(architecture, **{n: x for n, x in own.items() if n in takes})
     changed = [
         f"{field.name}={getattr(given, field.name)!r}"

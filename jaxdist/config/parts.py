@@ -9,13 +9,15 @@ import numpy as np
 import optax
 
 from jaxdist.adversarial.objectives import OWN_LOSS, standard
+from jaxdist.config.adapters import Lora
 from jaxdist.config.components import component
 from jaxdist.config.config import Augment, Config
 from jaxdist.data import Dataset, Source, with_label_noise
 from jaxdist.data.pixels import pixel_range
 from jaxdist.data.subsets import Subset, hold_out
 from jaxdist.models import PRECISIONS, Model
-from jaxdist.tasks import Task
+from jaxdist.names import lookup
+from jaxdist.tasks import Task, freeze, lora
 from jaxdist.workers import Workers
 
 
@@ -88,7 +90,27 @@ def make_task(config: Config, model: Model, dataset: Dataset) -> Task:
         task = task._replace(pixel_range=functools.cache(lambda: pixel_range(dataset)))
     if task.model is None:
         task = task._replace(model=model)
-    return _trained_by(config, dataset, task)
+    return _partly_frozen(config, _trained_by(config, dataset, task))
+
+
+def _partly_frozen(config: Config, task: Task) -> Task:
+    """The task with the run's frozen parameters and adapters."""
+    dtype, of = lookup(PRECISIONS, config.frozen_precision, "frozen_precision"), config.lora
+    if of.rank is not None:
+        chosen: dict[str, Any] = {"full": of.full or None, "freeze": config.freeze}
+        targets = of.targets or None
+        return lora(task, of.rank, of.alpha, targets, **chosen, freeze_a=of.freeze_a, dtype=dtype)
+    for name, value in vars(of).items():
+        if value != getattr(Lora, name):
+            raise ValueError(f"lora.{name} would change nothing: LoRA is off without --lora.rank")
+    if config.freeze:
+        return freeze(task, config.freeze, dtype)
+    if dtype is not None and task.split is None:
+        raise ValueError(
+            "frozen_precision would change nothing: nothing is frozen without --freeze or "
+            "--lora.rank"
+        )
+    return task
 
 
 def _trained_by(config: Config, dataset: Dataset, task: Task) -> Task:

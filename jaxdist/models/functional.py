@@ -11,7 +11,7 @@ import numpy as np
 from flax import nnx
 
 from jaxdist.checks import check_key
-from jaxdist.models import matmul, precision, scanned
+from jaxdist.models import low_rank, matmul, precision, scanned
 
 Params = dict[str, Any]
 State = dict[str, Any]
@@ -53,6 +53,8 @@ class Model(NamedTuple):
             hidden states `[B, T, E]` and the output matrix `[V, E]` of a language model whose
             logits are `h @ head.T`. A loss can then avoid holding all logits. None for other
             models.
+        dense_axes: `dense_axes(path) -> (inputs, outputs)`, the numbers of input and output axes
+            if the leaf is a dense layer's kernel, else None; None where the model does not say.
     """
 
     init: Callable[[jax.Array], tuple[Params, State]]
@@ -66,6 +68,7 @@ class Model(NamedTuple):
     finish: Callable[[Params, State, jax.Array], jax.Array] | None = None
     features: Callable[[Params, State, jax.Array], jax.Array] | None = None
     hidden: Callable[..., tuple[jax.Array, jax.Array, State]] | None = None
+    dense_axes: Callable[[str], low_rank.Axes | None] | None = None
 
 
 def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> Model:
@@ -119,7 +122,9 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
     def merge(graphdef, params, state, key):
         params, state = _with_keys(param_keys, params), _with_keys(state_keys, state)
         # Plain arrays, not nnx.State: merge then makes new variables, which grad may trace through.
-        return nnx.merge(graphdef, params, _streams(stream_keys, key), state)
+        module = nnx.merge(graphdef, params, _streams(stream_keys, key), state)
+        low_rank.use_factors(module)
+        return module
 
     def run(graphdef, params, state, x, key=None, call=lambda module, x: module(x)):
         module = merge(graphdef, params, state, key)
@@ -172,10 +177,7 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
             own = None if key is None else jax.random.fold_in(key, i)
 
             def of(h):
-                streams = _streams(stream_keys, own)
-                trees = _with_keys(param_keys, params), streams, _with_keys(state_keys, state)
-                merged: Any = nnx.merge(training, *trees)
-                return merged.chain()[name](h)
+                return merge(training, params, state, own).chain()[name](h)
 
             return of
 
@@ -194,6 +196,7 @@ def functional(make: Callable[[nnx.Rngs], nnx.Module], *, dtype: Any = None) -> 
         finish if staged else None,
         features if layers is not None else None,
         hidden if _has_hidden_states(module) else None,
+        low_rank.dense_axes(module).get,
     )
 
 

@@ -78,6 +78,7 @@ def train(
     imports: Sequence[str | Path] = (),
     progress: bool = True,
     allow_changed_data: bool = False,
+    base: str | Path | None = None,
     **overrides: Any,
 ) -> dict[str, Any]:
     """Trains a recipe with overrides, or resumes it if the working directory has a checkpoint.
@@ -91,6 +92,7 @@ def train(
         imports: Python files that register your own components, as `--import` takes.
         progress: whether to show a progress bar.
         allow_changed_data: whether to resume although the data is not what the run was trained on.
+        base: when resuming, another copy of the model whose weights the run froze.
         **overrides: values to change, as `load` takes them.
 
     Returns:
@@ -129,7 +131,8 @@ def train(
     whole, options = grouped(overrides)
     given = [*whole, *(f"{name}.{option}" for name in options for option in options[name])]
     effects.check(chosen, run, {name: name for name in given})
-    return training.train(run, workdir, progress=progress, allow_changed_data=allow_changed_data)
+    resuming: dict[str, Any] = {"allow_changed_data": allow_changed_data, "base": base}
+    return training.train(run, workdir, progress=progress, **resuming)
 
 
 def _read(name: str, rule: str | None = None, algorithm: str | None = None) -> "Config":
