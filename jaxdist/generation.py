@@ -52,6 +52,7 @@ def sample(
     seed: int | None = None,
     which: str | int | None = None,
     step: int | None = None,
+    base: str | None = None,
     tokenizer: str | None = None,
 ) -> str | list[str]:
     """The text with which a language model continues a prompt, up to its end token.
@@ -70,6 +71,7 @@ def sample(
         seed: decides the random choices; None is 0. Equal prompts in a list get different samples.
         which: a run's model: "mean" (the default), "center", or a worker's number.
         step: a run's checkpoint; None is the latest.
+        base: another copy of the pretrained model that holds a run's frozen weights.
         tokenizer: the tokenizer of a model that has none, such as a run on token files:
             "hf://OWNER/NAME", a `tokenizer.json` or its folder.
 
@@ -87,11 +89,12 @@ def sample(
         raise ValueError("the prompt is empty: give the text to continue")
     _check_options(max_new_tokens, temperature, top_p, seed)
     if pretrained.is_language_model(source):
-        if which is not None or step is not None:
-            raise ValueError(f"which and step choose among a run's models, but {source} is no run")
+        for name, value in {"which": which, "step": step, "base": base}.items():
+            if value is not None:
+                raise ValueError(f"{name}={value!r} applies only to a run, and {source} is not one")
         found = _pretrained(source, tokenizer)
     else:
-        found = _trained(source, "mean" if which is None else which, step, tokenizer)
+        found = _trained(source, "mean" if which is None else which, step, base, tokenizer)
     encoded = [found.codec.encode(text) for text in prompts]
     count = _new_tokens(found, encoded, max_new_tokens)
     generated = decoding.generate(
@@ -153,11 +156,12 @@ def _pretrained(address: str | Path, tokenizer: str | None) -> _LanguageModel:
     _check_decoder(address, factory)
     own = str(address) if source.file(hf_files.TOKENIZER) else None
     codec = _tokenized(address, own, tokenizer, vocabulary, _end_tokens(source.file))
-    return _LanguageModel(source.load, codec, vocabulary, longest)
+    load = lambda: source.load(scan=True)  # so that only one block is compiled
+    return _LanguageModel(load, codec, vocabulary, longest)
 
 
 def _trained(
-    workdir: str | Path, which: str | int, step: int | None, tokenizer: str | None
+    workdir: str | Path, which: str | int, step: int | None, base: str | None, tokenizer: str | None
 ) -> _LanguageModel:
     folder = None if hub.is_address(workdir) else storage.path("source", workdir)
     if folder is None or not storage.is_file(folder / record.CONFIG):
@@ -167,7 +171,7 @@ def _trained(
         )
     config = read_run(folder / record.CONFIG)
     _check_decoder(workdir, config.model.factory)
-    loaded = opening.open_models(folder, step, build)
+    loaded = opening.open_models(folder, step, build, base=base)
     dataset, kept = loaded.run.dataset, folder / hf_files.FOLDER
     if config.data.factory == "text":
         if tokenizer is not None:

@@ -39,6 +39,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     add("--seed", type=int, help="with a temperature, the random seed (default: 0)")
     add("--which", help="a run's model: mean (default), center, or a worker's index")
     add("--step", type=int, help="a run's checkpoint (default: the latest)")
+    add("--base", metavar="ADDRESS", help="another copy of a run's frozen pretrained model")
     add(
         "--tokenizer",
         metavar="ADDRESS",

@@ -1,5 +1,7 @@
 """Models on the hub, with a stand-in for its client."""
 
+import types
+
 import pytest
 
 from jaxdist import hub, pretrained
@@ -46,6 +48,27 @@ def test_an_error_is_one_line(kind, words, monkeypatch):
     monkeypatch.setattr(client, "try_to_load_from_cache", lambda *_, **__: None)
     with pytest.raises(ValueError, match=rf"^hf://owner/name@v1: {words}[^\n]*$"):
         pretrained.open("hf://owner/name@v1")
+
+
+def test_a_mirror_that_answers_with_a_bare_status(tmp_path, monkeypatch):
+    snapshot, status = publish(tmp_path / "c0ffee", "distilbert", shards=2), 404
+    there = lambda model, name, **_: model == "owner/name" and (snapshot / name).exists()
+
+    def download(model, name, revision):
+        if there(model, name):
+            return str(snapshot / name)
+        cause = OSError()
+        cause.response = types.SimpleNamespace(status_code=status)
+        raise errors.LocalEntryNotFoundError(name) from cause
+
+    monkeypatch.setattr(client, "hf_hub_download", download)
+    monkeypatch.setattr(client, "try_to_load_from_cache", there)
+    assert hub.file("hf://owner/name", "model.safetensors") is None  # so its shards are looked for
+    with pytest.raises(ValueError, match=r"config.json was not found \(HTTP 404\)"):
+        pretrained.open("hf://owner/other")
+    status = 503
+    with pytest.raises(ValueError, match="the hub answered with HTTP 503"):
+        hub.file("hf://owner/name", "model.safetensors")
 
 
 @pytest.mark.parametrize("address", ["hf://", "hf://a/b/c", "hf://../b", "hf://a/b@"])
