@@ -1,24 +1,26 @@
 """Checkpoints: the state and the configuration that it belongs to, saved asynchronously."""
 
-import functools
+import contextlib
 import logging
+import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import jax
-import jax.numpy as jnp
 
 from jaxdist import formats, storage
+from jaxdist.launch.allocator import release_freed_memory
 from jaxdist.training import migration, multihost
 from jaxdist.training.checkpoint_folders import COMMITTED, remove_incomplete, steps_in
 from jaxdist.training.checkpoint_reading import DamagedError, checksum, read_note, readable
 from jaxdist.training.config_changes import MAY_CHANGE, OF_ELASTIC, check_same, differences, moved
+from jaxdist.training.digest import digest, programs
 from jaxdist.training.faults import LostProcessError
 from jaxdist.training.resize import make_resize, with_workers
 from jaxdist.training.run import Run
-from jaxdist.training.saving import Saves
+from jaxdist.training.saving import LARGE, Saves
 from jaxdist.training.state import TrainState, abstract
 
 __all__ = [
@@ -41,6 +43,12 @@ __all__ = [
 
 KEPT = 2
 """Checkpoints that stay on disk: the last one, and the one before it in case that is damaged."""
+
+IN_FLIGHT = 2**26
+"""The lowest limit on the bytes of arrays that a process writes or reads at a time."""
+
+IN_FLIGHT_REMOTE = 2**30
+"""The same for a bucket, whose latency needs more requests in parallel."""
 
 log = logging.getLogger(__name__)
 
@@ -76,6 +84,7 @@ class Checkpoints:
             remove_incomplete(self._directory)
         self._saves = Saves(self._directory, self.latest, self._make_manager)
         self._retention = _Retention()
+        self._in_flight = IN_FLIGHT / 1e9
 
     def __enter__(self) -> "Checkpoints":
         return self
@@ -121,14 +130,15 @@ class Checkpoints:
         stored = migration.stored_state(template) if version == 1 else template
         if version == 1 and run.resumed is None:
             warn_of_changed_defaults(run, self._directory / str(step))
+        item = self._directory / str(step) / "state"
         with readable(self._directory, step, "state"):
             if padded := resized and len(template.taken) != saved:  # with zeros, by Orbax
-                _check_shapes(self._directory / str(step) / "state", stored.params)
-            args = _orbax().args
-            items = args.Composite(state=args.StandardRestore(_items(stored), strict=not padded))
-            state = TrainState(**self._manager.restore(step, args=items)["state"])
-            if _digest(state) != note["digest"]:
+                _check_shapes(item, stored.params)
+            state = _read_state(item, stored, strict=not padded)
+            if digest(state) != note["digest"]:
                 raise DamagedError("its numbers are not the ones that were saved")
+        if _local_bytes(state) > LARGE:
+            release_freed_memory()
         if version == 1:
             state = migration.current_state(state, template)
         return make_resize(run, saved)(state) if resized else state
@@ -155,7 +165,7 @@ class Checkpoints:
         args = _orbax().args
         note = {
             "config": self._run.description,
-            "digest": _digest(state),
+            "digest": digest(state),
             "workers": self._run.workers.num,
             "log": dict(counts),
         }
@@ -164,7 +174,8 @@ class Checkpoints:
         items = _items(state)
         chunks = _orbax().SaveArgs(chunk_byte_size=_chunk_bytes(state, self._run.workers.num))
         stored = args.StandardSave(items, save_args=jax.tree.map(lambda _: chunks, items))
-        size = sum(x.nbytes for x in jax.tree.leaves(state.own))
+        size, largest = _local_bytes(state), max(map(_shard_bytes, jax.tree.leaves(state)))
+        self._in_flight = _gigabytes_in_flight(self._directory, size, largest)
         self._saves.start(step, args.Composite(state=stored, note=args.JsonSave(note)), size)
 
     def save_interim(self, state: TrainState, step: int, counts: Mapping[str, Any]) -> None:
@@ -196,10 +207,6 @@ class Checkpoints:
         """
         self._saves.close()
 
-    @property
-    def _manager(self):
-        return self._saves.manager
-
     def _make_manager(self, barrier):
         ocp = _orbax()
         complete = (self._directory / str(step) for step in steps_in(self._directory))
@@ -212,7 +219,43 @@ class Checkpoints:
             ),
             async_options=ocp.AsyncOptions(barrier_sync_fn=barrier),
         )
-        return ocp.CheckpointManager(self._directory, options=options)
+        handlers = {
+            "state": ocp.StandardCheckpointHandler(save_concurrent_gb=self._in_flight),
+            "note": ocp.JsonCheckpointHandler(),
+        }
+        return ocp.CheckpointManager(self._directory, options=options, item_handlers=handlers)
+
+
+def _read_state(item: storage.Location, template: TrainState, *, strict: bool) -> TrainState:
+    """The stored state in the template's layout, read a few arrays at a time."""
+    from etils import epath
+
+    # Orbax counts whole chunks, and a chunk that another layout stored may span the whole array.
+    largest = max(math.prod(x.shape) * x.dtype.itemsize for x in jax.tree.leaves(template))
+    limit, ocp = _gigabytes_in_flight(item, _local_bytes(template), largest), _orbax()
+    handler = ocp.StandardCheckpointHandler(restore_concurrent_gb=limit)
+    with contextlib.closing(handler):
+        args = ocp.args.StandardRestore(_items(template), strict=strict)
+        return TrainState(**handler.restore(epath.Path(item), args=args))
+
+
+def _gigabytes_in_flight(location: storage.Location, size: int, largest: int) -> float:
+    """Orbax's limit on concurrent I/O: an eighth of `size`, but more than its `largest` request.
+
+    By default it starts all arrays at once, and TensorStore holds two or three copies of each.
+    """
+    least = IN_FLIGHT_REMOTE if storage.is_remote(location) else IN_FLIGHT
+    return max(least, size / 8, 1.01 * largest) / 1e9
+
+
+def _shard_bytes(x: jax.Array) -> int:
+    return math.prod(x.sharding.shard_shape(x.shape)) * x.dtype.itemsize
+
+
+def _local_bytes(state: TrainState) -> int:
+    """The bytes of a state on this process's devices."""
+    leaves = jax.tree.leaves(state)
+    return sum(_shard_bytes(x) * len(x.sharding.addressable_devices) for x in leaves)
 
 
 def _check_shapes(item: storage.Location, params: Any) -> None:
@@ -254,27 +297,3 @@ def _chunk_bytes(state: TrainState, workers: int) -> int:
     """The size of stored chunks: a small part of one model, so that one can be read alone."""
     model = sum(x.nbytes for x in jax.tree.leaves(state.params)) // workers
     return min(max(model // 16, 2**20), 2**26)
-
-
-def programs(run: Run) -> dict[str, jax.stages.Lowered]:
-    """The program that a save and a restore execute, lowered without any data."""
-    state = abstract(run)
-    return {"digest": _bit_sums.lower(state, state.step.sharding)}
-
-
-def _digest(state: TrainState) -> list[int]:
-    """For each leaf the sum of its bit patterns modulo 2^32, which no layout changes."""
-    return _bit_sums(state, state.step.sharding).tolist()
-
-
-@functools.partial(jax.jit, static_argnums=1)
-def _bit_sums(tree: Any, sharding: jax.sharding.Sharding) -> jax.Array:
-    def one(x):
-        if jnp.issubdtype(x.dtype, jax.dtypes.prng_key):
-            x = jax.random.key_data(x)
-        x = x.astype(jnp.uint8) if x.dtype == bool else x
-        bits = jax.lax.bitcast_convert_type(x, f"uint{8 * x.dtype.itemsize}")
-        return bits.astype(jnp.uint32).sum(dtype=jnp.uint32)
-
-    sums = jnp.stack([one(x) for x in jax.tree.leaves(tree)])
-    return jax.lax.with_sharding_constraint(sums, sharding)

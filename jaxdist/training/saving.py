@@ -21,6 +21,7 @@ import jax
 
 from jaxdist import storage
 from jaxdist.launch.allocator import release_freed_memory
+from jaxdist.launch.memory import available_memory
 from jaxdist.training.multihost import Store
 
 BARRIERS = itertools.count()
@@ -31,6 +32,9 @@ POLL = 1.0
 
 LARGE = 2**28
 """Bytes of a save above which its freed buffers are returned to the system."""
+
+ROOM = 2
+"""On a CPU, training continues during a save if this many times its size is available."""
 
 
 class SaveError(OSError):
@@ -66,20 +70,27 @@ class Saves:
     def start(self, step: int, args: Any, size: int = 0) -> None:
         """Begins a save, once the one before it is finished.
 
-        Returns as soon as the memory of what is saved may be reused.
+        Returns as soon as the memory of what is saved may be reused. Training during a save
+        needs a second copy of the state. On a CPU only the next step makes that copy, so if memory
+        is short there, this waits until the save is finished.
 
         Args:
             step: the steps that are done.
             args: what to save, as orbax takes it.
-            size: its bytes.
+            size: its bytes in this process.
 
         Raises:
             SaveError: if this or the save before it fails.
         """
         self.wait()
         _silence()
+        waits = size > LARGE and jax.default_backend() == "cpu" and available_memory() < ROOM * size
+        if size > LARGE:
+            release_freed_memory()
         self._attempt(step, lambda: self.manager.save(step, args=args))
         self._running = step, self._waiter.submit(_finish, self.manager, size)
+        if waits:
+            self.wait()
 
     def check(self) -> None:
         """Looks whether the save in the background has failed, without waiting for it.
@@ -153,7 +164,7 @@ class Saves:
 
 
 def _finish(manager: Any, size: int) -> None:
-    """Waits for a save. Its buffers, several times its size, would otherwise stay resident."""
+    """Waits for a save. Its freed buffers would otherwise stay resident."""
     manager.wait_until_finished()
     if size > LARGE:
         release_freed_memory()
