@@ -81,6 +81,11 @@ def main(argv: Sequence[str] | None = None) -> None:
         help="saliency methods, such as gradient or 'smooth_grad(samples=20)'; give the flag "
         "without values to skip the saliency plot",
     )
+    add(
+        "--base",
+        metavar="ADDRESS",
+        help="another copy of the frozen weights' source, if the recorded one has moved",
+    )
     add("--traceback", action="store_true", help="show the full traceback of an error")
     cli.add_import(parser)
     args = parser.parse_args(argv)
@@ -106,7 +111,7 @@ def measure(folder: Path, args: argparse.Namespace) -> Mapping[str, Accuracies]:
     Raises:
         ValueError: if it has not learned one class an image.
     """
-    opened = load(folder)
+    opened = load(folder, base=getattr(args, "base", None))
     test = opened.run.dataset.test
     x, y = test[np.arange(min(args.examples or len(test), len(test)))]
     if np.ndim(x) != 4 or np.ndim(y) != 1 or not np.issubdtype(y.dtype, np.integer):

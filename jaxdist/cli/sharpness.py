@@ -8,6 +8,8 @@ mean and deviation over its seeds. The same command again measures nothing twice
 The loss is the cross-entropy of the training examples as the run saw them (with the same wrong
 labels, without augmentation), in evaluation mode; the first `--examples` of a random order. The
 parameters are balanced first, as in the paper of LPF-SGD (`--no-balanced` does not).
+
+Of a run with frozen weights only the trained parameters are measured, and they are not balanced.
 """
 
 import argparse
@@ -80,6 +82,11 @@ def main(argv: Sequence[str] | None = None) -> None:
         "--seed", type=int, default=0, help="random seed for choosing examples and for all noise"
     )
     parser.add_argument(
+        "--base",
+        metavar="ADDRESS",
+        help="another copy of the frozen weights' source, if the recorded one has moved",
+    )
+    parser.add_argument(
         "--traceback", action="store_true", help="show the full traceback of an error"
     )
     cli.add_import(parser)
@@ -149,10 +156,11 @@ def points(loaded: "Loaded", of: Sequence[str], stack: Any) -> "dict[str, Point]
 
     The mean and the centre have the mean of the workers' BatchNorm statistics or, where the run
     re-estimates them, those of a stack of batches, `[N, B, ...]`. A worker that is not finite is
-    left out.
+    left out. The parameters are those that were trained.
     """
     names = model_names(loaded, of)
-    return {name: loaded.point(name.removeprefix("worker "), stack) for name in names}
+    point = loaded.point if loaded.task.split is None else loaded.trained
+    return {name: point(name.removeprefix("worker "), stack) for name in names}
 
 
 def measure(
@@ -179,16 +187,22 @@ def measure(
     from jaxdist.config import load
     from jaxdist.training import metrics, record
 
-    opened = load(folder)
+    opened = load(folder, base=getattr(args, "base", None))
     run, config = opened.run, opened.run.description
     key = str([config.get(slot) for slot in ("task", "model", "data", "precision")])
+    if run.task.split is not None:
+        key = str({name: value for name, value in config.items() if name != "seed"})
     opened = opened.with_task(tasks.setdefault(key, run.task))
     run = opened.run
     data, sharding = _data(run, args)
     place = lambda tree: jax.device_put(tree, sharding)
+    frozen = place(opened.frozen)
+    balanced = args.balanced and frozen is None  # it would have to rescale frozen layers too
+    if frozen is not None:
+        print("  only the trained parameters are measured, without balancing", flush=True)
     path, values = folder / FOLDER / FILE, {}
     settings = {name: getattr(args, name) for name in ("examples", "batch_size", "seed")}
-    result = {"step": opened.step, "settings": settings | {"balanced": args.balanced}}
+    result = {"step": opened.step, "settings": settings | {"balanced": balanced}}
     if (before := record.read_json(path, "sharpness")) and before | result == before:
         result, values = before, before["points"]
     result |= {"summary": record.read_json(folder / record.SUMMARY, "summary"), "points": values}
@@ -199,12 +213,12 @@ def measure(
     workers = [point for name, point in measured.items() if name.startswith("worker")]
     if len(workers) > 1 and "barrier" not in result:
         first, second = workers[:2]
-        problem = sharpness.Problem.of_task(run.task, place(first.state))
+        problem = sharpness.Problem.of_task(run.task, place(first.state), frozen)
         way = sharpness.barrier(problem, place(first.params), place(second.params), data=data)
         result["barrier"] = {name: value.tolist() for name, value in way._asdict().items()}
     for name, point in measured.items():
         params, model_state = place(point)
-        problem = sharpness.Problem.of_task(run.task, model_state)
+        problem = sharpness.Problem.of_task(run.task, model_state, frozen)
         one = values.setdefault(name, {})
         if "slice" not in one:
             line = sharpness.loss_slice(problem, params, key=noise, data=data)
@@ -216,7 +230,7 @@ def measure(
             began = time.perf_counter()
             given = {"initial": initial} if which == "pac_bayes" else {}
             value, error = sharpness.MEASURES[which](
-                problem, params, key=noise, data=data, balanced=args.balanced, **given, **options
+                problem, params, key=noise, data=data, balanced=balanced, **given, **options
             )
             one[which] = {"value": float(value), "options": dict(options)}
             if error is not None:
@@ -229,21 +243,21 @@ def measure(
 
 def _initial(run: "Run", folder: Path) -> Any:
     """The parameters that the run began with, which PAC-Bayes bounds measure the distance from."""
-    from jaxdist.training import record
-    from jaxdist.training.portable import replaced
-    from jaxdist.training.state import initial_model
+    import jax
 
-    model = initial_model(run)
+    from jaxdist.training import record
+    from jaxdist.training.state import initial_model, initial_trained
+
     if run.start is None:
-        return model[0]
-    given = run.start.given(model)
+        return initial_trained(run)[0]
+    given = run.start.given(jax.eval_shape(lambda: initial_model(run)))
     before, now = record.read_json(folder / record.CONFIG)["start"], run.start.about
     if before["sha256"] != now["sha256"]:
         raise ValueError(
             f"workdir={str(folder)!r} began from {before['from']}, which holds other numbers now: "
             f"allowed are --measures without pac_bayes"
         )
-    return replaced(model, given).params
+    return initial_trained(run, given)[0]
 
 
 def _data(run: "Run", args: argparse.Namespace) -> "tuple[list[Any], jax.sharding.Sharding]":

@@ -40,6 +40,11 @@ def main(argv: Sequence[str] | None = None) -> None:
     )
     add("--which", default="mean", help="mean, center, or a worker's index (default: %(default)s)")
     add("--step", type=int, help="the checkpoint's step (default: the latest)")
+    add(
+        "--base",
+        metavar="ADDRESS",
+        help="another copy of the frozen weights' source, if the recorded one has moved",
+    )
     add("--out", type=cli.path, metavar="FILE", help="write the labels to a .npz file and exit")
     add("--force", action="store_true", help="overwrite an existing file")
     add("--top", type=int, help="with --out: keep each example's top K classes (default: all)")
@@ -136,7 +141,7 @@ def _load(arguments: argparse.Namespace) -> list["Loaded"]:
     from jaxdist.distillation.teacher import input_scale
 
     cli.check_devices()
-    runs = [load(path, step=arguments.step) for path in arguments.workdir]
+    runs = [load(path, step=arguments.step, base=arguments.base) for path in arguments.workdir]
     kinds = {(tuple(r.run.dataset.input_shape), r.run.dataset.num_classes) for r in runs}
     if len(kinds) > 1:
         listed = ", ".join(f"{list(shape)} of {num} classes" for shape, num in sorted(kinds))

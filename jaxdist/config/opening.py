@@ -19,20 +19,26 @@ from jaxdist.data import Dataset
 from jaxdist.training import Loaded, Portable, Run, data_record, portable, record
 from jaxdist.training.checkpoint import read_note
 from jaxdist.training.loading import checkpoint_step
+from jaxdist.training.start import ADDRESS
+from jaxdist.training.stored_base import ANOTHER_COPY
 
 Build = Callable[[Config, Sequence[jax.Device], Path], Run]
+Base = str | Path | None
+"""Another copy of the source of a run's frozen weights, as for `training.load`."""
 
 log = logging.getLogger(__name__)
 
 
-def open_run(workdir: str | Path, run: Run | None, step: int | None, build: Build) -> Loaded:
+def open_run(
+    workdir: str | Path, run: Run | None, step: int | None, build: Build, base: Base = None
+) -> Loaded:
     """`config.load`, given the function that builds a run from its configuration."""
     if run is not None:
-        return training.load(workdir, run, step=step)
-    return _open(workdir, step, build, model_only=False)
+        return training.load(workdir, run, step=step, base=base)
+    return _open(workdir, step, build, base, model_only=False)
 
 
-def open_models(workdir: str | Path, step: int | None, build: Build) -> Loaded:
+def open_models(workdir: str | Path, step: int | None, build: Build, base: Base = None) -> Loaded:
     """A run from which models are only to be taken, as for an export.
 
     It uses one device of this process, so each process of a cluster can open it on its own. The
@@ -41,10 +47,12 @@ def open_models(workdir: str | Path, step: int | None, build: Build) -> Loaded:
     Raises:
         ValueError: as `config.load`.
     """
-    return _open(workdir, step, build, model_only=True)
+    return _open(workdir, step, build, base, model_only=True)
 
 
-def _open(workdir: str | Path, step: int | None, build: Build, *, model_only: bool) -> Loaded:
+def _open(
+    workdir: str | Path, step: int | None, build: Build, base: Base, *, model_only: bool
+) -> Loaded:
     folder = storage.path("workdir", workdir)
     if not storage.is_file(folder / record.CONFIG):
         raise ValueError(f"workdir={str(workdir)!r} holds no run ({record.CONFIG})")
@@ -67,7 +75,7 @@ def _open(workdir: str | Path, step: int | None, build: Build, *, model_only: bo
         source.probing = True
     built = build(config, devices[:number], folder)
     built = dataclasses.replace(built, description=described.plain())
-    loaded = training.load(folder, built, step=step, lazy=model_only)
+    loaded = training.load(folder, built, step=step, lazy=model_only, base=base)
     for source in absent:
         source.probing = False
     return loaded
@@ -166,10 +174,11 @@ def read_start(path: str, which: str, build: Build) -> Portable:
     try:
         if portable.is_one_model(path):
             model = portable.read(path)
-            return model._replace(about=_of_file(model.about) | origin)
+            return model._replace(about=_of_file(model.about) | origin | {ADDRESS: origin["from"]})
         return open_models(path, None, build).portable(which, **origin)
     except ValueError as error:
-        why = str(error)
+        advice = "Start from a file written by `jaxdist export RUN FILE --base COPY_OF_THE_BASE`"
+        why = str(error).replace(ANOTHER_COPY, advice)
     with contextlib.suppress(ValueError):  # the hub cannot be reached, which `why` says
         if pretrained.is_language_model(path):
             why = "it is a language model, unlike this configuration's: use --config finetune_lm"

@@ -17,6 +17,7 @@ from jaxdist.federated.visiting import Sums, Visited, visited
 from jaxdist.federated.work import About, Slots, Work
 from jaxdist.robust import Aggregate
 from jaxdist.tasks import Task
+from jaxdist.tasks.split import bind
 from jaxdist.trees import choose, vary, wide
 
 
@@ -43,6 +44,7 @@ class Shared(NamedTuple):
         server: what the server keeps.
         past: its models that clients may begin with, `[places, ...]`; () where that is the newest.
         about: what it is told about the round.
+        frozen: the frozen weights, which server and clients all have; None without any.
     """
 
     number: jax.Array
@@ -50,6 +52,7 @@ class Shared(NamedTuple):
     server: Server
     past: Tree
     about: About
+    frozen: Tree = None
 
 
 def one_worker(
@@ -77,7 +80,7 @@ def one_worker(
     """
 
     def round_(shared: Shared, states, work: Work):
-        number, key, server, past, about = shared
+        number, key, server, past, about, _ = shared
         # gradients with respect to what does not vary over the workers would be summed by JAX
         own, kept = vary((server, past), work.slots.steps)
         local = functools.partial(_local, task, solver, shared, work)
@@ -181,7 +184,7 @@ def _local(
         number=number,
         rate=rate,
         first=first,
-        task=task,
+        task=bind(task, shared.frozen),
         solver=solver,
         batch=batch,
         staleness=slot.staleness,

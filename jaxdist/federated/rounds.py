@@ -23,8 +23,9 @@ from jaxdist.federated.uplink import check_accounted, message_bytes, privacy_spe
 from jaxdist.tasks import Task
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed, Progress
+from jaxdist.training.frozen import abstract_frozen, frozen_weights
 from jaxdist.training.run import Run
-from jaxdist.training.state import abstract, initial_model
+from jaxdist.training.state import abstract, initial_trained
 from jaxdist.training.step import Step
 from jaxdist.training.way import Way
 
@@ -79,7 +80,7 @@ class Rounds(Way):
 
     def check(self, run: Run) -> None:
         """Raises a ValueError if the run cannot be federated so."""
-        _, state = jax.eval_shape(lambda: initial_model(run))
+        _, state = jax.eval_shape(lambda: initial_trained(run))
         if state:
             raise ValueError(
                 "the model keeps statistics of batches: allowed in federated rounds are models "
@@ -156,7 +157,7 @@ class Rounds(Way):
     def _keeps(self, run: Run) -> bool:
         """Whether clients have a state."""
         if run.task not in self._stateful:
-            make = lambda: self.algorithm.client_state(initial_model(run)[0])
+            make = lambda: self.algorithm.client_state(initial_trained(run)[0])
             self._stateful[run.task] = bool(jax.tree.leaves(jax.eval_shape(make)))
         return self._stateful[run.task]
 
@@ -264,8 +265,8 @@ class Rounds(Way):
 
         def advance(state, done):
             keep, about, mine = feed.batch(done, after=state.step)
-            extra = state.extra
-            shared = Shared(state.step, state.key, extra["server"], extra["past"], about)
+            extra, frozen = state.extra, frozen_weights(run)
+            shared = Shared(*state.shared, extra["server"], extra["past"], about, frozen)
             clients = states.of(extra["clients"], mine.slots)
             (number, server), (params, clients, metrics) = compiled(shared, clients, mine)
             past = _kept(extra["past"], server.params, keep) if extra["past"] else ()
@@ -287,11 +288,11 @@ class Rounds(Way):
         about, mine = work.shapes(tables, run.dataset.train, run.workers)
         server, past, clients = (state.extra[name] for name in ("server", "past", "clients"))
         if self.store is not None:
-            make = lambda: self.algorithm.client_state(initial_model(run)[0])
+            make = lambda: self.algorithm.client_state(initial_trained(run)[0])
             shape, place = mine.slots.real.shape, run.workers.sharding
             of = lambda x: jax.ShapeDtypeStruct((*shape, *x.shape), x.dtype, sharding=place)
             clients = jax.tree.map(of, jax.eval_shape(make))
-        return Shared(state.step, state.key, server, past, about), clients, mine
+        return Shared(*state.shared, server, past, about, abstract_frozen(run)), clients, mine
 
     def _one_worker(self, run: Run) -> Callable:
         num, axis, chained = len(self.parts), run.workers.axis, self.plan(run).rounds.chained

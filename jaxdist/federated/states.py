@@ -10,7 +10,7 @@ from jaxdist.federated.store import Store, check, sums
 from jaxdist.federated.work import Slots
 from jaxdist.training.due import passed
 from jaxdist.training.run import Run
-from jaxdist.training.state import initial_model
+from jaxdist.training.state import initial_trained
 
 if TYPE_CHECKING:
     from jaxdist.federated.rounds import Rounds
@@ -35,7 +35,7 @@ class Stored:
 
     def __init__(self, way: "Rounds", run: Run):
         self._run = run
-        initial = jax.jit(lambda: way.algorithm.client_state(initial_model(run)[0]))
+        initial = jax.jit(lambda: way.algorithm.client_state(initial_trained(run)[0]))
         self._shapes = jax.eval_shape(initial)
         assert way.store is not None
         self._path = way.store

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 import jax
+from jax.interpreters import partial_eval
 
 _FUSED = "dot_product_attention"  # what the names of the fused kernels' equations begin with
 _FORWARD, _BACKWARD = 2, 5  # products of [T, T] and D in attention, and in its gradient
@@ -34,6 +35,12 @@ def product_bytes(jaxpr: Any) -> float:
         600.0
     """
     return _sum(jaxpr, _bytes)
+
+
+def needed(jaxpr: Any) -> Any:
+    """The jaxpr without what its results do not need, such as the gradients of frozen weights."""
+    inner = getattr(jaxpr, "jaxpr", jaxpr)
+    return partial_eval.dce_jaxpr(inner, [True] * len(inner.outvars))[0]
 
 
 def _sum(jaxpr: Any, measure: Callable[[Any], float | None]) -> float:

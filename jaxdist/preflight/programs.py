@@ -12,13 +12,15 @@ import jax
 import numpy as np
 
 from jaxdist.models import attention
-from jaxdist.preflight.flops import flops, product_bytes
+from jaxdist.preflight.flops import flops, needed, product_bytes
 from jaxdist.preflight.hlo import Sending, matrix_products, sendings
 from jaxdist.preflight.refusal import refusal
 from jaxdist.steps import at_step
+from jaxdist.tasks.split import bind
 from jaxdist.traffic import Traffic
 from jaxdist.training import Run, checkpoint, evaluate, log, resize
 from jaxdist.training.feed import Feed
+from jaxdist.training.frozen import abstract_frozen
 from jaxdist.training.state import abstract
 from jaxdist.training.state import programs as creation
 from jaxdist.training.step import make_step
@@ -45,7 +47,7 @@ class Memory:
     """What a program holds on each chip, in bytes.
 
     Attributes:
-        parameters: of the model.
+        parameters: of the model, those that are trained.
         states: of the optimizer and the rule, of the model (running statistics) and of the run.
         batch: what it is given besides.
         temporaries: what it needs while it runs, activations first of all, and results that do not
@@ -53,6 +55,7 @@ class Memory:
         code: the program itself.
         resident: arrays that stay on the chip meanwhile: prefetched batches, the mean and centre
             during an evaluation, and the saved state during a resize.
+        frozen: the frozen weights.
     """
 
     parameters: int
@@ -61,6 +64,7 @@ class Memory:
     temporaries: int
     code: int
     resident: int = 0
+    frozen: int = 0
 
     @property
     def total(self) -> int:
@@ -202,7 +206,7 @@ def step_programs(
         if not traffic.delayed:
             start = max(start + 1 - length, 0)
         state, batches = abstract(run), [_given(run, at) for at in range(start, start + length)]
-        arguments = state.shared, state.own, batches
+        arguments = (*state.shared, abstract_frozen(run)), state.own, batches
         program = round_program(run, traffic, start)
         yield "round", lambda: _step(run, "round", length, program, arguments, batches, options)
     if isinstance(run.way, EveryStep) and any(due for due, _ in traffic.entries):
@@ -219,7 +223,8 @@ def compile_step(run: Run, name: str, at: int | None = None, **options: Any) -> 
     given = _given(run, at)
     step = jax.jit(make_step(run), donate_argnums=0, keep_unused=True)
     with contextlib.nullcontext() if at is None else at_step(at):
-        return _step(run, name, 1, step, (abstract(run), *given), given, options)
+        arguments = abstract(run), *given, abstract_frozen(run)
+        return _step(run, name, 1, step, arguments, given, options)
 
 
 def _given(run: Run, at: int | None) -> tuple[Any, Any]:
@@ -251,12 +256,12 @@ class _Held(NamedTuple):
     Attributes:
         memory: all but the temporaries and the code.
         known: the bytes of `memory` that are arguments or results of the program.
-        makes_state: whether the results are the state, which `memory` includes.
+        made: the bytes of the results, if `memory` includes them; else None.
     """
 
     memory: Memory
     known: int
-    makes_state: bool = False
+    made: int | None = None
 
 
 def _state(run: Run) -> Memory:
@@ -265,7 +270,8 @@ def _state(run: Run) -> Memory:
     parameters = bytes_on_a_chip(state.params)
     ahead = run.read_ahead * (run.way.longest if run.way.equal_steps else 1)
     prefetched = ahead * bytes_on_a_chip(_given(run, None))
-    return Memory(parameters, bytes_on_a_chip(state) - parameters, 0, 0, 0, prefetched)
+    frozen = bytes_on_a_chip(abstract_frozen(run))
+    return Memory(parameters, bytes_on_a_chip(state) - parameters, 0, 0, 0, prefetched, frozen)
 
 
 def _held(
@@ -274,18 +280,21 @@ def _held(
     memory = _state(run)
     state = memory.parameters + memory.states
     if name == "create":
-        return _Held(dataclasses.replace(memory, resident=0), state, makes_state=True)
+        return _Held(dataclasses.replace(memory, resident=0), state, made=state)
+    if name == "create: frozen":
+        return _Held(Memory(0, 0, 0, 0, 0, frozen=memory.frozen), memory.frozen, made=memory.frozen)
     if name.startswith("resize"):
         assert saved_workers is not None
         saved = bytes_on_a_chip(resize.with_workers(run, saved_workers, padded=True))
-        return _Held(dataclasses.replace(memory, resident=saved), saved + state, name == "resize")
+        made = state if name == "resize" else None
+        return _Held(dataclasses.replace(memory, resident=saved), saved + state, made)
     if name in ("evaluation", "evaluation: workers", "evaluation: BatchNorm"):
         batch = lowered.args_info[0][-1]  # [W or 1, B, ...], at most B examples on a chip
         rows = run.workers.num // run.workers.mesh.shape["worker"]
         size = lambda x: min(x.shape[0], rows) * math.prod(x.shape[1:]) * x.dtype.itemsize
         given = sum(map(size, jax.tree.leaves(batch)))
         memory = dataclasses.replace(memory, batch=given, resident=memory.resident + kept)
-        return _Held(memory, memory.parameters + given)
+        return _Held(memory, memory.parameters + memory.frozen + given)
     if name == "evaluation: pool":
         return _Held(dataclasses.replace(memory, resident=memory.resident + kept), 0)
     return _Held(memory, memory.parameters if name in ("logging", "divergence check") else state)
@@ -313,9 +322,7 @@ def _compiled(
     seconds = time.perf_counter() - start
     text, cost = compiled.as_text() or "", compiled.cost_analysis() or {}
     analysis: Any = compiled.memory_analysis()
-    counted = analysis.alias_size_in_bytes
-    if held.makes_state:
-        counted = memory.parameters + memory.states
+    counted = analysis.alias_size_in_bytes if held.made is None else held.made
     memory = dataclasses.replace(
         memory,
         temporaries=analysis.temp_size_in_bytes + max(analysis.output_size_in_bytes - counted, 0),
@@ -338,6 +345,8 @@ def _compiled(
 def _counted(run: Run, program: Program, jaxpr: Any) -> Program:
     """The program with the operations of its jaxpr; the compiler counts a loop's body only once."""
     part = run.workers.mesh.shape["worker"] / run.workers.mesh.size
+    if run.task.split is not None:
+        jaxpr = needed(jaxpr)
     accessed = max(program.accessed, part * product_bytes(jaxpr))
     return dataclasses.replace(program, flops=part * flops(jaxpr), accessed=accessed)
 
@@ -348,7 +357,9 @@ def _scoring(run: Run, evaluation: jax.stages.Lowered) -> Any:
     examples, _ = evaluation.args_info[0][-1]
     local = lambda x: jax.ShapeDtypeStruct((rows, *x.shape[1:]), x.dtype)
     arguments = jax.tree.map(local, (state.params, state.model_state, examples))
-    return jax.make_jaxpr(jax.vmap(run.task.measure))(*arguments)
+    score = lambda frozen, *each: jax.vmap(bind(run.task, frozen).measure)(*each)
+    frozen = jax.tree.map(lambda x: x.update(sharding=None), abstract_frozen(run))
+    return jax.make_jaxpr(score)(frozen, *arguments)
 
 
 def _platform(run: Run) -> str:

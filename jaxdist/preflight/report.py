@@ -4,6 +4,7 @@ import dataclasses
 import math
 from typing import Any
 
+import jax
 import numpy as np
 
 from jaxdist import federated
@@ -11,8 +12,9 @@ from jaxdist.checks import check_integer
 from jaxdist.preflight.estimate import Estimate, estimate, link, sent
 from jaxdist.preflight.programs import HORIZON, Program, Show, bytes_by_step, compile_programs
 from jaxdist.preflight.targets import Target
-from jaxdist.training import Run
+from jaxdist.training import Run, frozen
 from jaxdist.training.due import traffic_of
+from jaxdist.training.state import abstract
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,6 +35,8 @@ class Report:
         microbatches: the parts in which a worker's batch is computed.
         tensor: the chips of a worker that tensor parallelism uses.
         length: the tokens of an example; None for other data.
+        trained: the parameters that a worker trains.
+        frozen: those that are frozen.
     """
 
     target: Target
@@ -46,6 +50,8 @@ class Report:
     microbatches: int = 1
     tensor: int = 1
     length: int | None = None
+    trained: int = 0
+    frozen: int = 0
 
     @property
     def timed(self) -> bool:
@@ -181,6 +187,8 @@ class Report:
             "workers": self.workers,
             "chips_per_worker": self.chips_per_worker,
             "batch_size": self.batch_size,
+            "trained_parameters": self.trained,
+            "frozen_parameters": self.frozen,
             "programs": programs,
             "step_seconds": self.step_seconds if self.timed else None,
             "communication": self.communication if self.timed else None,
@@ -248,4 +256,6 @@ def preflight(
         microbatches=run.microbatches,
         tensor=mesh.shape.get("tensor", 1),
         length=data.get("length") if data.get("factory") in ("text", "tokens") else None,
+        trained=sum(math.prod(x.shape[1:]) for x in jax.tree.leaves(abstract(run).params)),
+        frozen=frozen.count(run),
     )

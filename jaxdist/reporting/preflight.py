@@ -10,6 +10,7 @@ if TYPE_CHECKING:
 UNITS = ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""))
 _MEMORY = {
     "parameters": "parameters",
+    "frozen weights": "frozen",
     "optimizer, rule, statistics": "states",
     "batch": "batch",
     "resident": "resident",
@@ -38,6 +39,9 @@ def show(name: str, report: "Report") -> None:
         f"workers{_split(report)}",
         highlight=False,
     )
+    if report.frozen:
+        counts = f"{report.trained:,} trained and {report.frozen:,} frozen parameters"
+        console.print(counts, highlight=False)
     if report.timed:
         table = Table("", *[program.name for program in report.programs])
         for title, cells in _rows(report).items():
@@ -51,7 +55,7 @@ def show(name: str, report: "Report") -> None:
         table = Table("program", "state", "batch", "resident", "temporaries", "total")
         for program in rest:
             of = program.memory
-            parts = of.parameters + of.states, of.batch, of.resident, of.temporaries
+            parts = of.parameters + of.frozen + of.states, of.batch, of.resident, of.temporaries
             table.add_row(program.name, *[f"{amount(part)}B" for part in parts], _total(program))
         console.print(table)
     if report.timed:
@@ -132,10 +136,11 @@ def time(seconds: float) -> str:
 def _rows(report: "Report") -> dict[str, list[str]]:
     programs, estimates, chip = report.programs, report.estimates, report.target.chip
     memory = lambda field: [f"{amount(getattr(p.memory, field))}B" for p in programs]
+    absent = () if any(program.memory.frozen for program in programs) else ("frozen",)
     of = [estimates[program.name] for program in programs]
     return {
         "compiled in": [f"{program.seconds:.1f} s" for program in programs],
-        **{title: memory(field) for title, field in _MEMORY.items()},
+        **{title: memory(field) for title, field in _MEMORY.items() if field not in absent},
         "of the chip's memory": [f"{p.memory.total / chip.memory:.1%}" for p in programs],
         "floating-point operations": [amount(p.flops) for p in programs],
         "of the peak, at most": [f"{e.share_of_peak:.1%}" for e in of],

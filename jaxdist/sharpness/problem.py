@@ -13,6 +13,7 @@ from jaxdist.checks import check_integer
 from jaxdist.losses import cross_entropy
 from jaxdist.models import Model
 from jaxdist.tasks import Task
+from jaxdist.tasks.base import Split
 
 Params = optax.Params
 Batch = Any
@@ -90,18 +91,27 @@ class Problem:
         return cls(_predictor(model), loss, (state,))
 
     @classmethod
-    def of_task(cls, task: Task, state: Any) -> "Problem":
+    def of_task(cls, task: Task, state: Any, frozen: Any = None) -> "Problem":
         """The problem of a `jaxdist.tasks.Task` with its model's state, in evaluation mode.
 
+        With the `frozen` weights of a task that has a split, it is a function of the trained
+        parameters alone. Without them it is a function of the whole model's plain parameters.
+
         Raises:
-            ValueError: if the task has no `predict` and `criterion`.
+            ValueError: if the task has no `predict` and `criterion`, or `frozen` is given for a
+                task without a split.
         """
         if task.predict is None or task.criterion is None:
             raise ValueError(
                 "task has no predict and criterion: allowed are tasks with both, which measures of "
                 "sharpness need"
             )
-        return cls(_task_predictor(task.predict), task.criterion, (state,), whole=True)
+        if frozen is None:
+            return cls(_task_predictor(task.predict), task.criterion, (state,), whole=True)
+        if task.split is None:
+            raise ValueError("frozen weights are given, but the task has no split")
+        predict = _split_predictor(task.predict, task.split)
+        return cls(predict, task.criterion, (state, frozen), whole=True)
 
 
 def batches(examples: Batch, size: int, *, sharding: jax.sharding.Sharding | None = None) -> Data:
@@ -156,6 +166,11 @@ def batches(examples: Batch, size: int, *, sharding: jax.sharding.Sharding | Non
 @functools.cache
 def _task_predictor(predict: Callable) -> Callable[..., jax.Array]:
     return lambda params, batch, state: predict(params, state, batch)
+
+
+@functools.cache
+def _split_predictor(predict: Callable, split: Split) -> Callable[..., jax.Array]:
+    return lambda params, batch, state, frozen: predict(split.join(params, frozen), state, batch)
 
 
 @functools.cache

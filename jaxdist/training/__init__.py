@@ -6,6 +6,7 @@ from jaxdist.training.divergence import DivergedError
 from jaxdist.training.due import traffic_of
 from jaxdist.training.evaluate import make_evaluate
 from jaxdist.training.faults import LostProcessError, PreemptedError
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.loading import Loaded, load
 from jaxdist.training.loop import train
 from jaxdist.training.portable import Point, Portable
@@ -29,6 +30,7 @@ __all__ = [
     "Target",
     "TrainState",
     "create",
+    "frozen_weights",
     "load",
     "make_advance",
     "make_evaluate",

@@ -4,6 +4,7 @@ import jax
 
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed
+from jaxdist.training.frozen import abstract_frozen
 from jaxdist.training.run import Run
 from jaxdist.training.state import abstract
 from jaxdist.training.step import make_step
@@ -26,7 +27,7 @@ def make_advance(run: Run, traffic: Traffic, feed: Feed | None = None) -> Advanc
     """
     step, feed = make_step(run), feed or Feed(run)
     advance = run.way.make_advance(run, traffic, step, feed)
-    batch = feed.shapes
+    state, batch, frozen = abstract(run), feed.shapes, abstract_frozen(run)
     for probe in (None, batch)[: 1 if run.probe_period is None else 2]:
-        jax.eval_shape(step, abstract(run), batch, probe)  # kept for when the step is compiled
+        jax.eval_shape(step, state, batch, probe, frozen)  # kept for when the step is compiled
     return advance

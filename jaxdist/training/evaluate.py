@@ -15,8 +15,10 @@ from jax.sharding import NamedSharding, PartitionSpec
 from jaxdist import models, rules, stacked
 from jaxdist._compat import names as old_names
 from jaxdist.data import Loader, Source, subsets
+from jaxdist.tasks.split import bind
 from jaxdist.training import data_record
 from jaxdist.training.eval_batches import Batches, largest_array
+from jaxdist.training.frozen import abstract_frozen, frozen_weights
 from jaxdist.training.progress import Evaluating
 from jaxdist.training.run import Run
 from jaxdist.training.state import TrainState, abstract
@@ -74,11 +76,12 @@ def make_reestimate(run: Run) -> Callable[..., dict[str, Any]]:
     Returns:
         A function of the candidates' parameters and any statistics `[W, ...]`, by name. It gives
         those of the first training batches of all workers, the same for each. Its optional third
-        argument is called after each batch.
+        argument is called after each batch, and its fourth replaces `frozen_weights(run)`.
     """
     refresh, pool = _reestimation(run)
 
-    def reestimate(whole, statistics, between=_nothing):
+    def reestimate(whole, statistics, between=_nothing, frozen=None):
+        frozen = frozen_weights(run) if frozen is None else frozen
         load, statistics = (
             Loader(run.dataset.train, run.sampler, run.batch_sharding),
             {**statistics},
@@ -87,7 +90,8 @@ def make_reestimate(run: Run) -> Callable[..., dict[str, Any]]:
             batch = load(i)
             for name, params in whole.items():
                 jax.block_until_ready(statistics)  # see "CPU devices" in docs/clusters.md
-                _, statistics[name] = refresh((params, np.int32(i)), statistics[name], batch)
+                shared = params, np.int32(i), frozen
+                _, statistics[name] = refresh(shared, statistics[name], batch)
             between()
         return {name: jax.block_until_ready(pool(each)) for name, each in statistics.items()}
 
@@ -99,8 +103,8 @@ def _reestimation(run: Run) -> tuple[Any, Any]:
     workers = run.workers
 
     def refresh(shared, statistics, batch):
-        params, count = shared
-        return (), models.reestimate(run.task, params, statistics, batch, count)
+        params, count, frozen = shared
+        return (), models.reestimate(bind(run.task, frozen), params, statistics, batch, count)
 
     pool = lambda statistics: stacked.replicate(_pool(statistics), workers.num)
     return workers.spmd(refresh), jax.jit(pool, out_shardings=workers.sharding)
@@ -122,7 +126,7 @@ def programs(run: Run) -> dict[str, jax.stages.Lowered]:
     model. "evaluation: BatchNorm" and "evaluation: pool" re-estimate statistics. Programs that the
     run does not execute are left out.
     """
-    of, state = _Evaluation(run), abstract(run)
+    of, state, frozen = _Evaluation(run), abstract(run), abstract_frozen(run)
     own, example = (state.params, state.model_state), data_record.example(run.dataset.test)
     placed = lambda x, place: jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=place)
     prepare = of.prepare.trace(*own, state.opt_state)
@@ -130,15 +134,17 @@ def programs(run: Run) -> dict[str, jax.stages.Lowered]:
     statistics = jax.tree.map(lambda x: placed(x, run.workers.sharding), prepare.out_info[2])
     lowered = {
         "evaluation: prepare": prepare.lower(),
-        "evaluation": of.score.lower(params, statistics, of.divided.shapes(example)),
+        "evaluation": of.score.lower(frozen, params, statistics, of.divided.shapes(example)),
     }
     if of.scores_workers:
-        lowered["evaluation: workers"] = of.score_workers.lower(own, of.shared.shapes(example))
+        batch = of.shared.shapes(example)
+        lowered["evaluation: workers"] = of.score_workers.lower(frozen, own, batch)
     if of.reestimates:
         refresh, pool = _reestimation(run)
         training = Batches(run.workers.num, run.batch_size, 1, run.batch_sharding)
         batch, _ = training.shapes(data_record.example(run.dataset.train))
-        lowered["evaluation: BatchNorm"] = refresh.lower((params, np.int32(0)), statistics, batch)
+        shared = params, np.int32(0), frozen
+        lowered["evaluation: BatchNorm"] = refresh.lower(shared, statistics, batch)
         lowered["evaluation: pool"] = pool.lower(statistics)
     return lowered
 
@@ -160,7 +166,8 @@ def make_evaluate(run: Run) -> Callable[..., dict[str, Any]]:
         worker has (a list of W, as "worker_accuracies") and, with a centre, what that has
         ("center_accuracy"). Its keyword argument `between()` is called between batches, and may
         raise to end the evaluation; `reestimated(statistics)` receives the candidates' re-estimated
-        statistics, by name; `show(Evaluating(done, total))` is told of the batches so far.
+        statistics, by name; `show(Evaluating(done, total))` is told of the batches so far;
+        `frozen` replaces `frozen_weights(run)`.
     """
     return _Evaluation(run)
 
@@ -214,7 +221,9 @@ class _Evaluation:
         between: Callable[[], None] = _nothing,
         reestimated: Callable[[dict[str, Any]], None] | None = None,
         show: Callable[[Evaluating], None] = _nothing,
+        frozen: Any = None,
     ) -> dict[str, Any]:
+        frozen = frozen_weights(self.run) if frozen is None else frozen
         task, headline, total = self.run.task, self.run.task.headline, self._count()
         numbers = itertools.count(1)
 
@@ -228,19 +237,19 @@ class _Evaluation:
         whole, distance, shared = jax.block_until_ready(self.prepare(*own, state.opt_state))
         statistics = dict.fromkeys(whole, shared)
         if self.reestimates:
-            statistics = self._reestimate(whole, statistics, advance)
+            statistics = self._reestimate(whole, statistics, advance, frozen)
             if reestimated is not None:
                 reestimated(jax.block_until_ready(self._first(statistics)))
 
         def report(name: str, source: Source) -> dict[str, float]:
-            score = functools.partial(self.score, whole[name], statistics[name])
+            score = functools.partial(self.score, frozen, whole[name], statistics[name])
             sums = _total(score, self.divided.read(source), advance)
             means = jax.tree.map(lambda each: each.sum(0) / len(source), sums)
             return {key: float(x) for key, x in task.report(means, len(source)).items()}
 
         result: dict[str, Any] = {f"test_{k}": x for k, x in report("mean", self.test).items()}
         if self.scores_workers:
-            result[headline.workers] = self._of_workers(own, advance)
+            result[headline.workers] = self._of_workers(frozen, own, advance)
         elif "workers" in self.run.eval_models:
             result[headline.workers] = [result[headline.test]]
         result["consensus_distance"] = float(np.asarray(distance))
@@ -250,10 +259,10 @@ class _Evaluation:
             result |= {f"validation_{k}": x for k, x in report("mean", self.validation).items()}
         return result
 
-    def _of_workers(self, own: Any, advance: Callable[[], None]) -> list[float]:
+    def _of_workers(self, frozen: Any, own: Any, advance: Callable[[], None]) -> list[float]:
         """The primary metric of each worker's own model."""
         task, count = self.run.task, len(self.test)
-        score = functools.partial(self.score_workers, own)
+        score = functools.partial(self.score_workers, frozen, own)
         sums = _total(score, self.shared.read(self.test), advance)
         means = lambda i: jax.tree.map(lambda each: each[i] / count, sums)
         reports = (task.report(means(i), count) for i in range(self.run.workers.num))
@@ -287,22 +296,22 @@ class _Evaluation:
             statistics = jax.tree.map(finite, model_state, statistics)
         return whole, stacked.consensus_distance(params), statistics
 
-    def _score(self, params: Any, statistics: Any, batch: Any) -> Any:
+    def _score(self, frozen: Any, params: Any, statistics: Any, batch: Any) -> Any:
         """The sums `[W, ...]` of one candidate on each worker's own batch."""
-        one = lambda params, statistics, batch: ((), self._sums(params, statistics, batch))
-        return self.run.workers.spmd(one)(params, statistics, batch)[1]
+        one = lambda shared, statistics, batch: ((), self._sums(*shared, statistics, batch))
+        return self.run.workers.spmd(one)((frozen, params), statistics, batch)[1]
 
-    def _score_workers(self, own: Any, batch: Any) -> Any:
+    def _score_workers(self, frozen: Any, own: Any, batch: Any) -> Any:
         """The sums `[W, ...]` of each worker's own model on the same batch."""
-        one = lambda batch, own: ((), self._sums(own[0], own[1], batch))
-        return self.run.workers.spmd(one)(jax.tree.map(lambda a: a[0], batch), own)[1]
+        one = lambda shared, own: ((), self._sums(shared[0], own[0], own[1], shared[1]))
+        return self.run.workers.spmd(one)((frozen, jax.tree.map(lambda a: a[0], batch)), own)[1]
 
-    def _sums(self, params: Any, model_state: Any, batch: Any) -> Any:
-        def forward(params, model_state, examples, real):
-            return _summed(self.run.task.measure(params, model_state, examples), real)
+    def _sums(self, frozen: Any, params: Any, model_state: Any, batch: Any) -> Any:
+        def forward(frozen, params, model_state, examples, real):
+            return _summed(bind(self.run.task, frozen).measure(params, model_state, examples), real)
 
         each = unroll(forward) if self.run.local == "unroll" else forward
-        return each(params, model_state, *batch)
+        return each(frozen, params, model_state, *batch)
 
 
 def _total(score: Callable[[Any], Any], batches: Iterable[Any], advance: Callable[[], None]) -> Any:
@@ -340,15 +349,17 @@ def _largest_batch(run: Run) -> int:
 
 def _traced(run: Run) -> tuple[dict[str, jax.ShapeDtypeStruct], int, int]:
     """Of one example: the shapes of its sums, its outputs' size, and its largest array's bytes."""
-    task, state = run.task, abstract(run)
+    state = abstract(run)
 
-    def of_one(params, model_state, batch):
+    def of_one(frozen, params, model_state, batch):
+        task = bind(run.task, frozen)
         outputs = () if task.predict is None else task.predict(params, model_state, batch)
         return _summed(task.measure(params, model_state, batch), np.ones(1, bool)), outputs
 
     model = _first_worker((state.params, state.model_state))
     trace = jax.make_jaxpr(of_one, return_shape=True)
-    program, (sums, outputs) = trace(*model, data_record.example(run.dataset.test))
+    frozen = jax.tree.map(lambda x: x.update(sharding=None), abstract_frozen(run))
+    program, (sums, outputs) = trace(frozen, *model, data_record.example(run.dataset.test))
     return sums, sum(x.size for x in jax.tree.leaves(outputs)), largest_array(program.jaxpr)
 
 

@@ -13,7 +13,8 @@ import numpy as np
 
 from jaxdist import models, rules, stacked, storage
 from jaxdist.tasks import Task
-from jaxdist.training import data_record, extraction, record
+from jaxdist.tasks.split import bind
+from jaxdist.training import data_record, extraction, frozen, record, stored_base
 from jaxdist.training import statistics as stored_statistics
 from jaxdist.training.checkpoint import steps_in
 from jaxdist.training.evaluate import make_reestimate
@@ -51,6 +52,9 @@ class Loaded:
     Of a large checkpoint, each model is read when it is asked for, without the optimizer state and
     with memory that does not grow with the number of workers. Reading raises `ValueError` if the
     arrays are damaged, or the checkpoint has been removed meanwhile.
+
+    The models of a run with frozen weights are plain, whole parameters, with any adapters merged.
+    `trained` and `frozen` give the two parts.
 
     Attributes:
         run: the run, on the devices that there are.
@@ -110,6 +114,30 @@ class Loaded:
         """The own model of worker i."""
         return self.point(i)
 
+    @functools.cached_property
+    def frozen(self) -> Any:
+        """The frozen weights, as NumPy arrays; None if all parameters were trained.
+
+        Raises:
+            ValueError: if the base is missing or has changed.
+        """
+        if self.run.base is None:
+            return jax.device_get(frozen.frozen_weights(self.run))
+        return frozen.filled(self.run, dict(self.run.base(self.run)))
+
+    @property
+    def frozen_saved(self) -> dict[str, np.ndarray]:
+        """The frozen leaves that the run saved itself, by path; the base's source is not read."""
+        base = self.run.base
+        leaves = base.saved(self.run) if isinstance(base, stored_base.StoredBase) else ()
+        return {name.partition("/")[2]: x for name, x in leaves}
+
+    @property
+    def base(self) -> dict[str, Any] | None:
+        """The record of the frozen weights, with their "from", "revision" and "sha256"; or None."""
+        base = self.run.base
+        return dict(base.about) if isinstance(base, stored_base.StoredBase) else None
+
     @property
     def finite_workers(self) -> list[int]:
         """The workers whose parameters are finite."""
@@ -133,6 +161,12 @@ class Loaded:
 
     def _model(self, which: str | int, batches: Any = None) -> Point:
         """As `point`, but with the parameters on the host."""
+        params, state = self.trained(which, batches)
+        split = self.task.split
+        return Point(params if split is None else split.merge(params, self.frozen), state)
+
+    def trained(self, which: str | int = "mean", batches: Any = None) -> Point:
+        """As `point`, but only the parameters that were trained, as NumPy arrays."""
         name, source, num = point_name(which), self._source, self.run.workers.num
         if name not in self.names:
             raise ValueError(
@@ -156,15 +190,16 @@ class Loaded:
                 self.step,
             )
             return Point(params, statistics)
-        params = jax.device_put(params, self._on(params))
+        placed = jax.device_put(params, self._on(params))
         if batches is None:
-            run, whole = self.run, {name: params}
+            run, whole = self.run, {name: placed}
             every = stacked.replicate({name: statistics}, run.workers.num)
             every = make_reestimate(run)(whole, jax.device_put(every, run.workers.sharding))
             return Point(params, stacked.worker(every[name], 0))
+        task = bind(self.task, frozen.frozen_weights(self.run))
         for i in range(len(jax.tree.leaves(batches)[0])):
             batch = jax.tree.map(lambda a, i=i: a[i], batches)
-            statistics = models.reestimate(self.task, params, statistics, batch, i)
+            statistics = models.reestimate(task, placed, statistics, batch, i)
         return Point(params, statistics)
 
     def predictor(self, which: str | int = "mean") -> Callable[[Any], Any]:
@@ -224,13 +259,17 @@ class Loaded:
 
     def _on(self, model: Any) -> Any:
         """The shardings of one model: a copy for each worker, sharded as the worker's own is."""
-        workers = self.run.workers
-        rows = lambda x: jax.ShapeDtypeStruct((workers.num, *x.shape), x.dtype)
-        of_one = lambda sharding: jax.NamedSharding(workers.mesh, jax.P(*sharding.spec[1:]))
-        return jax.tree.map(of_one, workers.shardings(jax.tree.map(rows, model)))
+        return jax.tree.map(lambda x: x.sharding, frozen.sharded(self.run.workers, model))
 
 
-def load(workdir: str | Path, run: Run, *, step: int | None = None, lazy: bool = False) -> Loaded:
+def load(
+    workdir: str | Path,
+    run: Run,
+    *,
+    step: int | None = None,
+    lazy: bool = False,
+    base: str | Path | None = None,
+) -> Loaded:
     """Opens what a run has saved; nothing in its folder is changed.
 
     `jaxdist.config.load(workdir)` makes the run as well, of the configuration in the folder.
@@ -240,18 +279,22 @@ def load(workdir: str | Path, run: Run, *, step: int | None = None, lazy: bool =
         run: the same run; its devices may be others.
         step: of a checkpoint that is kept; None for the last one.
         lazy: whether even a small checkpoint is read only on demand, as a large one always is.
+        base: another copy of the frozen weights' source, if the recorded one has moved.
 
     Raises:
         ValueError: if there is no such checkpoint, it is damaged, or of another configuration.
     """
     root = storage.absolute(storage.path("workdir", workdir))
     step = checkpoint_step(workdir, step)
-    run = record.continued(workdir, run)
+    run = stored_base.attached(root, record.continued(workdir, run), base)
     stored = StoredState(root / record.CHECKPOINTS, step, run)
-    small = not lazy and size_of(abstract(run)) <= SMALL
+    small = not lazy and size_of((abstract(run), frozen.abstract_frozen(run))) <= SMALL
     resized = stored.workers != run.workers.num  # an elastic run, whose workers are then new ones
     state = stored.restore() if small or resized else stored
-    return Loaded(run, state, stored_statistics.read(root / record.STATISTICS, step))
+    loaded = Loaded(run, state, stored_statistics.read(root / record.STATISTICS, step))
+    if small:
+        _ = loaded.frozen
+    return loaded
 
 
 def checkpoint_step(workdir: str | Path, step: int | None) -> int:

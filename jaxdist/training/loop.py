@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from jaxdist import formats, storage
-from jaxdist.training import multihost, plots, rates, record, statistics, targets
+from jaxdist.training import multihost, plots, rates, record, statistics, stored_base, targets
 from jaxdist.training.advance import make_advance
 from jaxdist.training.autosave import Autosave, longest_interval
 from jaxdist.training.checkpoint import Checkpoints
@@ -18,6 +18,7 @@ from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.evaluate import evaluated, make_evaluate
 from jaxdist.training.faults import Interrupt, PreemptedError, StopSignal, naming_the_lost
 from jaxdist.training.feed import Advance, Feed, Settling
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.log import RunLog
 from jaxdist.training.metrics import write_json
 from jaxdist.training.mirror import Mirror
@@ -26,7 +27,7 @@ from jaxdist.training.progress import Show
 from jaxdist.training.progress import progress as console
 from jaxdist.training.resize import make_revive
 from jaxdist.training.run import Run
-from jaxdist.training.startup import Startup
+from jaxdist.training.startup import Startup, parameter_counts
 from jaxdist.training.state import TrainState, create
 
 logger = logging.getLogger(__name__)
@@ -40,6 +41,7 @@ def train(
     profile: bool = False,
     allow_changed_data: bool = False,
     stop_if_diverged: bool = True,
+    base: str | Path | None = None,
 ) -> dict[str, Any]:
     """Trains, from the last checkpoint in the workdir if there is one.
 
@@ -54,6 +56,7 @@ def train(
         allow_changed_data: whether to resume although the data is not what the run was trained on.
         stop_if_diverged: False trains to the end although no worker is finite, and returns a
             summary of NaNs, as studies of failures need. The last finite checkpoint still stays.
+        base: another copy of the frozen weights' source, for resuming a run whose own has moved.
 
     Returns:
         The summary: "rule", "workers", "steps", what `make_evaluate` gives at the end (as
@@ -65,7 +68,8 @@ def train(
         ValueError: if the workdir cannot be written, is not shared, is in use by another run, holds
             what a run of another configuration or on other data was trained to or a damaged
             checkpoint, or if that run is past `run.steps` already; or if the step refuses what it
-            is given, or the run's start does not fit, before a file is written.
+            is given, or the run's start does not fit, before a file is written; or if the frozen
+            base is missing or has changed.
         DivergedError: at all processes, if no worker is finite any more. That state is not saved.
         KeyboardInterrupt: after Ctrl-C, at the end of the step that is under way, or while it waits
             for its batch.
@@ -81,6 +85,7 @@ def train(
         workdir, lock = stack.enter_context(claim)
         if (summary := record.finished(workdir, run)) is not None:
             return summary
+        run = stored_base.attached(workdir, run, base)
         startup = stack.enter_context(Startup(run))
         folder = workdir / record.CHECKPOINTS
         checkpoints = stack.enter_context(Checkpoints(folder, run, clean=True))
@@ -93,12 +98,14 @@ def train(
         interrupt.look()
         start, state, note = _begin(run, checkpoints)
         interrupt.look()
-        main = multihost.is_main()
+        main, of_base = multihost.is_main(), stored_base.keep(workdir, run)
         if main:
-            record.begin(workdir, run, start)
+            record.begin(workdir, run, start, of_base)
         visible = progress and main
         show = stack.enter_context(console(run.rule, start, run.steps, visible=visible))
         stops = run.way.stops(run, traffic)
+        if run.task.split is not None:
+            show(parameter_counts(run))
         if run.start is not None:
             show(
                 run.start.describe() if start == 0 else f"goes on from step {start}, not its start"
@@ -249,8 +256,10 @@ class _Loop:
             self._stop_if_asked()
 
         with self.log.pause():
-            keep = self.statistics.update
-            result = self._evaluation(self.state, between=between, reestimated=keep, show=self.show)
+            keep, frozen = self.statistics.update, frozen_weights(self.run)
+            result = self._evaluation(
+                self.state, between=between, reestimated=keep, show=self.show, frozen=frozen
+            )
             try:
                 if logged:
                     self.log.evaluation(self.done, result)

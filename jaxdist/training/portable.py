@@ -9,7 +9,7 @@ import hashlib
 import json
 import re
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -212,25 +212,49 @@ def _safetensors(path: Path) -> ModuleType:
     return safetensors
 
 
-def _to_npz(model: Portable, path: Path) -> None:
-    types = {name: str(x.dtype) for name, x in model.leaves.items() if x.dtype.kind == "V"}
-    raw = {name: x.view(f"u{x.itemsize}") if name in types else x for name, x in _leaves(model)}
-    about = model.about | ({_TYPES: json.dumps(types)} if types else {})
-    arrays: dict[str, Any] = {_ABOUT: np.array(json.dumps(about)), **raw}
-    with path.open("wb") as file:
-        np.savez(file, **arrays)
+def write_leaves(
+    path: Path, leaves: Iterable[tuple[str, np.ndarray]], about: Mapping[str, str] | None = None
+) -> None:
+    """Writes a local .npz file for `read`, taking one leaf at a time."""
+    about, types = {**(about or {}), formats.KEY: str(formats.VERSIONS["export"])}, {}
+    with zipfile.ZipFile(path, "w") as archive:
+
+        def add(name: str, x: np.ndarray) -> None:
+            with archive.open(f"{name}.npy", "w", force_zip64=True) as entry:
+                np.lib.format.write_array(entry, x, allow_pickle=False)
+
+        for name, x in leaves:
+            raw = np.require(x, requirements="C")
+            if raw.dtype.kind == "V":
+                types[name], raw = str(raw.dtype), raw.view(f"u{raw.itemsize}")
+            add(name, raw)
+        add(_ABOUT, np.array(json.dumps(about | ({_TYPES: json.dumps(types)} if types else {}))))
 
 
-def _of_npz(path: Path) -> Portable:
+def read_leaves(path: Path) -> Iterator[tuple[str, np.ndarray]]:
+    """The leaves of a local .npz file with their names, read one at a time in the file's order."""
+    types = json.loads(_about_npz(path).get(_TYPES, "{}"))
+    with np.load(path, allow_pickle=False) as file:
+        for name in (name for name in file.files if name != _ABOUT):
+            yield name, file[name].view(jnp.dtype(types[name])) if name in types else file[name]
+
+
+def _about_npz(path: Path) -> dict[str, str]:
     if not zipfile.is_zipfile(path):
         raise ValueError("it is no archive")
     with np.load(path, allow_pickle=False) as file:
-        leaves = {name: file[name] for name in file.files}
-    about = json.loads(leaves.pop(_ABOUT, np.array("{}")).item())
+        about = json.loads(file[_ABOUT].item()) if _ABOUT in file.files else {}
     formats.opened("export", about, path)  # before anything in it is interpreted
-    for name, kind in json.loads(about.pop(_TYPES, "{}")).items():
-        leaves[name] = leaves[name].view(jnp.dtype(kind))
-    return Portable(leaves, about)
+    return about
+
+
+def _to_npz(model: Portable, path: Path) -> None:
+    write_leaves(path, model.leaves.items(), model.about)
+
+
+def _of_npz(path: Path) -> Portable:
+    about = {name: text for name, text in _about_npz(path).items() if name != _TYPES}
+    return Portable(dict(read_leaves(path)), about)
 
 
 def _to_safetensors(model: Portable, path: Path) -> None:
@@ -241,11 +265,6 @@ def _of_safetensors(path: Path) -> Portable:
     with _safetensors(path).safe_open(path, framework="numpy") as file:
         leaves = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
         return Portable(leaves, dict(file.metadata() or {}))
-
-
-def _leaves(model: Portable) -> list[tuple[str, np.ndarray]]:
-    """In one piece each: what is strided would be written as it lies in memory."""
-    return [(name, np.require(x, requirements="C")) for name, x in model.leaves.items()]
 
 
 _FORMATS = {".npz": (_to_npz, _of_npz), ".safetensors": (_to_safetensors, _of_safetensors)}

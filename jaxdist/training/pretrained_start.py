@@ -9,7 +9,7 @@ import numpy as np
 
 from jaxdist import data, hub, pretrained, storage
 from jaxdist.training.hf_files import CONFIG, TOKENIZER
-from jaxdist.training.start import Start
+from jaxdist.training.start import ADDRESS, Start
 
 _GENERATION = "generation_config.json"
 
@@ -42,7 +42,7 @@ class PretrainedStart(Start):
         about = {"from": self._address if on_hub else str(storage.absolute(self._address))}
         if source.revision is not None:
             about["revision"] = source.revision
-        return source.weights(model[0]), about
+        return source.weights(model[0]), about | {ADDRESS: about["from"]}
 
     def _may_lack(self, name: str) -> bool:
         return True  # `Source.weights` has refused anything missing but a new head

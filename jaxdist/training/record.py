@@ -215,10 +215,11 @@ def _check_tracked(path: Path, run: Run) -> None:
         )
 
 
-def begin(workdir: Path, run: Run, start: int) -> None:
+def begin(workdir: Path, run: Run, start: int, base: Mapping[str, Any] | None = None) -> None:
     """Writes `config.json`, and removes the files that say how an earlier attempt ended.
 
     At step 0 it also removes the curves of a run that never saved, and copies the `hf_files`.
+    `base` is the record of the frozen weights, from `stored_base.keep`.
     """
     if start == 0:
         for name in storage.files(workdir / TENSORBOARD):
@@ -230,6 +231,8 @@ def begin(workdir: Path, run: Run, start: int) -> None:
     if run.start is not None:  # when it goes on nothing is read again
         before = (read_json(workdir / CONFIG) or {}).get("start")
         described["start"] = run.start.about if start == 0 else before
+    if base is not None:
+        described["base"] = dict(base)
     described["dataset"] = _describe_data(run)
     for name in (SUMMARY, DIVERGED, STATISTICS):
         if storage.is_file(workdir / name):

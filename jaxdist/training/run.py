@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 import importlib.util
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -20,6 +20,7 @@ from jaxdist.data.subsets import Subset, SubsetSampler
 from jaxdist.flatness import Oracle
 from jaxdist.names import lookup
 from jaxdist.tasks import Task
+from jaxdist.tasks.split import bind
 from jaxdist.training.start import Start
 from jaxdist.training.targets import Target
 from jaxdist.training.way import Way
@@ -95,6 +96,9 @@ class Run:
         resumed: `resumed(run, description)` rebuilds the run with the earlier defaults that a saved
             run of that description began with, or returns it as it is; None if it cannot be
             rebuilt.
+        base: `base(run)` yields the frozen weights that a stored run was trained with, by name.
+            `train` and `load` set it from the run's folder; None takes them from `start` and the
+            initialiser.
 
     Raises:
         ValueError: for a value that is not allowed, or a batch larger than a worker's shard.
@@ -138,6 +142,7 @@ class Run:
     description: dict[str, Any] = dataclasses.field(default_factory=dict)
     completed: Callable[[Mapping[str, Any]], Mapping[str, Any]] = dict
     resumed: Callable[["Run", Mapping[str, Any]], "Run"] | None = None
+    base: Callable[["Run"], Iterator[tuple[str, np.ndarray]]] | None = None
 
     def __post_init__(self):
         least = {"batch_size": 1, "steps": 1, "log_every": 1, "eval_every": 0}
@@ -198,10 +203,11 @@ class Run:
             )
         Sampler(self.shards, self.batch_size, self.seed)  # checks the batch against the shards
 
-    def rows(self, params: Any, state: Any, batch: Any) -> jax.Array:
+    def rows(self, params: Any, state: Any, batch: Any, frozen: Any = None) -> jax.Array:
         """The task's features of a batch, a row for each example, `[B, p]`."""
-        assert self.task.features is not None
-        features = self.task.features(params, state, batch)
+        task = bind(self.task, frozen)
+        assert task.features is not None
+        features = task.features(params, state, batch)
         return features.reshape(len(features), -1)
 
     @functools.cached_property

@@ -13,6 +13,9 @@ from jaxdist.training.portable import DATASET, Portable, add_to_digest, flatten
 MOST = 20
 """Leaves that an error lists of each kind of mismatch."""
 
+ADDRESS = "address"
+"""The key in a model's `about` of the address at which it can be read again, if there is one."""
+
 _FAULTS = (
     *("missing there", "unknown here", "of another shape"),
     *("of another kind of number", "not finite"),
@@ -34,6 +37,7 @@ class Start:
     Attributes:
         about: what was read, once it is: the model's `about`, its "sha256", and the "leaves" that
             were taken.
+        address: where what was read can be read again; None if it cannot be, as of a run's folder.
 
     Example:
         >>> from jaxdist.training.portable import portable
@@ -51,6 +55,7 @@ class Start:
     def __init__(self, read: Callable[[], Portable] | None, prefixes: tuple[str, ...] = ()):
         self._read, self._prefixes = read, tuple(prefix.rstrip("/") for prefix in prefixes)
         self.about: dict[str, Any] | None = None
+        self.address: str | None = None
 
     def given(
         self, model: tuple[Any, Any], place: Callable[[str, np.ndarray], Any] = lambda _, x: x
@@ -91,8 +96,9 @@ class Start:
             raise ValueError(
                 f"start{where} does not fit the model: {'; '.join(faults)}. Nothing was trained"
             )
+        self.address = about.get(ADDRESS)
         self.about = {
-            **{name: text for name, text in about.items() if name != DATASET},
+            **{name: text for name, text in about.items() if name not in (DATASET, ADDRESS)},
             "sha256": digest.hexdigest(),
             "leaves": f"{len(taken)} of {len(every)}",
         }

@@ -8,6 +8,7 @@ from typing import Any
 import jax
 
 from jaxdist.models import attention
+from jaxdist.training import frozen
 from jaxdist.training.feed import Advance
 from jaxdist.training.progress import Show
 from jaxdist.training.run import Run
@@ -71,13 +72,14 @@ class Startup:
     def _line(self, programs: Sequence[Any]) -> str:
         workers, processes = self._run.workers, jax.process_count()
         state = abstract(self._run)
-        counts = [math.prod(x.shape[1:]) for x in jax.tree.leaves(state.params)]
         here = f"{workers.num} workers on {workers.mesh.size} devices"
         parts = [
             f"{here} ({processes} processes)" if processes > 1 else here,
-            f"{sum(counts):,} parameters a worker",
+            parameter_counts(self._run),
             f"state {_size(bytes_a_device(state))} a device",
         ]
+        if (weights := frozen.abstract_frozen(self._run)) is not None:
+            parts.append(f"frozen weights {_size(bytes_a_device(weights))} a device")
         if (temporary := _temporary(programs)) is not None:
             parts.append(f"step program {_size(temporary)} temporary")
         if (by := _attention(programs)) is not None:
@@ -87,6 +89,14 @@ class Startup:
             parts.append(f"peak {_size(max(peaks))} a device")
         compiled = f"compiled {len(self._seconds)} programs in {sum(self._seconds):.1f} s"
         return "; ".join([", ".join(parts[:2]), *parts[2:], compiled])
+
+
+def parameter_counts(run: Run) -> str:
+    """How many parameters a worker trains, and how many are frozen if any are."""
+    trained = sum(math.prod(x.shape[1:]) for x in jax.tree.leaves(abstract(run).params))
+    if run.task.split is None:
+        return f"{trained:,} parameters a worker"
+    return f"{trained:,} trained and {frozen.count(run):,} frozen parameters"
 
 
 def bytes_a_device(tree: Any) -> int:

@@ -9,6 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from jaxdist import stacked
+from jaxdist.training import frozen
 from jaxdist.training.portable import flatten, replaced
 from jaxdist.training.run import Run
 
@@ -19,7 +20,7 @@ class TrainState(NamedTuple):
     Attributes:
         step: the number of steps done, int32 `[]`.
         key: the base key; worker i at its step t uses `fold_in(fold_in(key, t), i)`.
-        params: the workers' parameters, `[W, ...]`.
+        params: the workers' parameters, `[W, ...]`; only the trained ones, see `frozen`.
         model_state: the workers' other variables (BatchNorm statistics), `[W, ...]`.
         opt_state: the workers' optimizer and rule states, `[W, ...]`.
         taken: the local steps that each worker has taken, int32 `[W]`: `step`, unless the rounds
@@ -63,8 +64,11 @@ def given_leaves(run: Run) -> dict[str, jax.Array]:
     """The leaves of the run's start on the devices, each sharded as a worker's own is.
 
     They are placed one by one, so a device never holds more than its share of the model. The
-    initialiser's values for them are dead code in `create`, and are not computed.
+    initialiser's values for them are dead code in `create`, and are not computed. The
+    frozen weights of a run that has any are placed with them.
     """
+    if run.task.split is not None:
+        return frozen.begin(run)
     if run.start is None:
         return {}
     state = abstract(run)
@@ -73,17 +77,19 @@ def given_leaves(run: Run) -> dict[str, jax.Array]:
 
     def place(name: str, x: np.ndarray) -> jax.Array:
         spec = jax.P(*of_workers[name].sharding.spec[1:])
-        sharding = jax.NamedSharding(run.workers.mesh, spec)
-        placed = jax.make_array_from_callback(x.shape, sharding, lambda index: x[index])
-        return placed.block_until_ready()  # so that the host's copy is freed before the next
+        return frozen.put(x, jax.NamedSharding(run.workers.mesh, spec))
 
     of_one = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype), model)
     return run.start.given(of_one, place)
 
 
 def programs(run: Run) -> dict[str, jax.stages.Lowered]:
-    """The program of `create`, lowered from shapes; the run's start is not read."""
-    return {"create": _creation(run).lower({})}
+    """The programs of `create`, lowered from shapes; the run's start is not read."""
+    lowered = {"create": _creation(run).lower({})}
+    if run.task.split is not None and run.start is None:
+        names = list(frozen.by_name(frozen.abstract_frozen(run)))
+        lowered["create: frozen"] = frozen.computation(run, names).lower({})
+    return lowered
 
 
 def _creation(run: Run) -> jax.stages.Wrapped:
@@ -96,9 +102,21 @@ def _creation(run: Run) -> jax.stages.Wrapped:
 
 
 def initial_model(run: Run) -> tuple[Any, Any]:
-    """The initialiser's parameters and other variables, which every worker starts from."""
-    init_key, _ = jax.random.split(jax.random.key(run.seed))
-    return run.task.init(init_key)
+    """The initialiser's parameters and other variables, of the whole model."""
+    return run.task.init(frozen.init_key(run))
+
+
+def initial_trained(run: Run, given: Mapping[str, Any] = MappingProxyType({})) -> tuple[Any, Any]:
+    """The trained parameters and other variables that every worker starts from.
+
+    Args:
+        run: the run.
+        given: the leaves of its start, by name.
+    """
+    if run.task.split is None:
+        return tuple(replaced(initial_model(run), given))
+    params, _, model_state = frozen.divided(run, given)
+    return params, model_state
 
 
 def abstract(run: Run) -> TrainState:
@@ -118,7 +136,7 @@ def abstract(run: Run) -> TrainState:
 
 def _initial(run: Run, given: Mapping[str, Any] = MappingProxyType({})) -> TrainState:
     _, key = jax.random.split(jax.random.key(run.seed))
-    model = tuple(replaced(initial_model(run), given))
+    model = initial_trained(run, given)
     params, model_state = stacked.replicate(model, run.workers.num)
     opt_state = jax.vmap(run.tx.init)(params)
     taken = jnp.zeros(run.workers.num, jnp.int32)

@@ -12,6 +12,8 @@ from jax import lax
 from jaxdist import collectives, rules
 from jaxdist.checks import check_scalar
 from jaxdist.rules.base import PARTS
+from jaxdist.tasks.split import bind
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.run import Run
 from jaxdist.training.state import TrainState
 from jaxdist.trees import check_alike, vary, wide
@@ -19,11 +21,11 @@ from jaxdist.workers import unroll
 
 Batch = Any
 Metrics = dict[str, jax.Array]
-Step = Callable[[TrainState, Batch, Batch | None], tuple[TrainState, Metrics]]
+Step = Callable[..., tuple[TrainState, Metrics]]
 
 
 def make_step(run: Run, only: Sequence[str] = PARTS) -> Step:
-    """Compiles `step(state, batch, probe) -> (state, metrics)` for all workers.
+    """Compiles `step(state, batch, probe, frozen) -> (state, metrics)` for all workers.
 
     First the gradient of every worker on its own batch, with nothing sent; then `run.tx.update`,
     which is the only part that communicates. The old state's memory is reused.
@@ -36,18 +38,27 @@ def make_step(run: Run, only: Sequence[str] = PARTS) -> Step:
         A function of the state, a batch of leaves `[W, B, ...]` and, on the steps on which
         `run.probe_period` asks for it, a probe batch of the same shapes, else None. It returns the
         next state and the metrics of each worker, `[W]`: "loss", "grad_norm", and those of
-        the task and of the rule.
+        the task and of the rule. `frozen` is `frozen_weights(run)` unless it is given, which it
+        must be where the step of a run with frozen weights is itself traced.
     """
     one = worker_step(run, only)
 
     def one_worker(shared, own, batch, probe):
-        step, key = shared
-        return step + 1, one(step, key, collectives.index(run.workers.axis), own, batch, probe)
+        step, key, frozen = shared
+        me = collectives.index(run.workers.axis)
+        return step + 1, one(step, key, me, own, batch, probe, frozen)
 
     compiled = run.workers.spmd(one_worker, donate_argnums=1)
 
-    def step(state, batch, probe=None):
-        count, (own, metrics) = compiled(state.shared, state.own, batch, probe)
+    def step(state, batch, probe=None, frozen=None):
+        if frozen is None and run.task.split is not None:
+            if isinstance(state.step, jax.core.Tracer):
+                raise ValueError(
+                    "the frozen weights would become constants of the traced function: make "
+                    "frozen_weights(run) its argument, and pass that to the step as `frozen`"
+                )
+            frozen = frozen_weights(run)
+        count, (own, metrics) = compiled((*state.shared, frozen), state.own, batch, probe)
         return state.after(count, own), metrics
 
     return step
@@ -57,17 +68,18 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
     """The step of one worker, to be compiled.
 
     Returns:
-        `step(t, key, me, own, batch, probe) -> (own, metrics)`: t is the shared step, `key` the
-        base key, `me` the worker's index, `own` as in `TrainState.own`.
+        `step(t, key, me, own, batch, probe, frozen=None) -> (own, metrics)`: t is the shared step,
+        `key` the base key, `me` the worker's index, `own` as in `TrainState.own`, and `frozen` the
+        frozen weights if the task has a split.
     """
     gradient = _gradient(run)
     probe_gradient = make_probe_gradient(run)
 
-    def step(t, key, me, own, batch, probe):
+    def step(t, key, me, own, batch, probe, frozen=None):
         params, model_state, opt_state, taken = own
         of_step = jax.random.fold_in(key, taken)
         rng = jax.random.fold_in(of_step, me)
-        results, grads, features = gradient(params, model_state, batch, rng, of_step, t)
+        results, grads, features = gradient(params, model_state, batch, rng, of_step, t, frozen)
         loss, (new_state, of_task) = results
         check_alike(grads, params, "the gradient", "the parameters")
         # With and without a probe are two programs, not the branches of one: inside a conditional
@@ -76,7 +88,7 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
         extra = {"features": features} if run.features else {}
         if run.probe_period is not None:
             probed = probe is not None
-            extra["probe_grad"] = probe_gradient(*own[:2], probe, rng) if probed else grads
+            extra["probe_grad"] = probe_gradient(*own[:2], probe, rng, frozen) if probed else grads
         # The state was initialised from these parameters, so rules need not copy them again.
         given = {"step": t, "value": loss, "grad": grads, "only": only, "keep_copies": True}
         updates, opt_state = run.tx.update(grads, opt_state, params, **given, **extra)
@@ -94,18 +106,18 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
 
 
 def _gradient(run: Run) -> Callable:
-    """`gradient(params, model_state, batch, rng, noise, step)`.
+    """`gradient(params, model_state, batch, rng, noise, step, frozen)`.
 
     It returns (the loss, (the new model state, the task's metrics)), the gradient, and the batch's
     features if the run asks for them.
     """
-    task = run.task
 
-    def gradient(params, model_state, batch, rng, noise, step):
+    def gradient(params, model_state, batch, rng, noise, step, frozen):
+        task = bind(run.task, frozen)
         augment_key, model_key = jax.random.split(rng)
         if task.augment is not None:
             batch = task.augment(batch, augment_key)
-        features = run.rows(params, model_state, batch) if run.features else None
+        features = run.rows(params, model_state, batch, frozen) if run.features else None
 
         def of_part(model_state, batch, keys):
             model_key, noise = keys
@@ -131,13 +143,15 @@ def _gradient(run: Run) -> Callable:
 
 
 def make_probe_gradient(run: Run) -> Callable:
-    """`gradient(params, model_state, batch, rng)` of the summed loss on a probe batch.
+    """`gradient(params, model_state, batch, rng, frozen=None)` of the summed loss on a probe batch.
 
     Without augmentation; the batch leaves no trace in BatchNorm.
     """
-    loss = run.task.probe or run.task.loss
 
-    def gradient(params, model_state, batch, rng):
+    def gradient(params, model_state, batch, rng, frozen=None):
+        task = bind(run.task, frozen)
+        loss = task.probe or task.loss
+
         def of_part(model_state, part, key):
             def objective(params):
                 return run.batch_size * loss(params, model_state, part, key)[0]

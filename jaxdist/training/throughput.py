@@ -6,19 +6,24 @@
 P counts the parameters, with the head once and without embeddings that are only looked up. L is the
 depth, N the number of query heads, D their size and T the length. This is torchtitan's convention:
 the attention term is not halved for causality, and recomputation does not count.
+
+A frozen parameter counts 4 instead of 6, since it has no gradient. Below the lowest trained block
+there is no backward pass, so a parameter there counts 2, and attention 4 L N D T.
 """
 
 import math
+import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import jax
 
 from jaxdist.tasks.language_model import PERPLEXITY
+from jaxdist.tasks.split import named
+from jaxdist.training.frozen import abstract_frozen
 from jaxdist.training.run import Run
 from jaxdist.training.state import abstract
 from jaxdist.training.ways import EveryStep, Overlap, Rounds
-from jaxdist.trees import path_name
 
 PEAK_FLOPS = {"v5e": 197e12, "v5p": 459e12, "v6e": 918e12, "h100": 989e12}
 """Dense bfloat16 operations per second of one chip, from the pages "TPU v5e", "TPU v5p" and
@@ -72,30 +77,47 @@ def throughput(run: Run) -> Throughput | None:
         return None
     length = math.prod(run.dataset.input_shape)
     of_one = lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype)
-    flops = flops_per_token(jax.tree.map(of_one, abstract(run).params), length)
+    flops = flops_per_token(
+        jax.tree.map(of_one, abstract(run).params), length, abstract_frozen(run)
+    )
     devices = [*run.workers.mesh.devices.flat]
     if isinstance(run.way, Overlap):
         devices += run.way.workers.mesh.devices.flat
     return Throughput(run.workers.num * run.batch_size * length, flops, peak_flops(devices))
 
 
-def flops_per_token(params: Any, length: int) -> int:
+def flops_per_token(params: Any, length: int, frozen: Any = None) -> int:
     """6 P + 12 L N D T of a decoder's parameters or their shapes, scanned or not.
 
     The layers are found by their names in `jaxdist.models`: tables are `embedding`, the token table
     is `embed` and serves as the head if there is no `head`, and attention ends in `out`, whose
     kernel has N D rows. A model with other names gets 6 times its number of parameters.
+
+    Args:
+        params: the parameters that are trained.
+        length: T.
+        frozen: the frozen parameters, if there are any.
     """
-    leaves = jax.tree_util.tree_leaves_with_path(params)
-    shapes = {f"/{path_name(path)}": x.shape for path, x in leaves}
-    tied = not any("/head/" in name for name in shapes)
-    multiplied = sum(
-        math.prod(shape)
-        for name, shape in shapes.items()
-        if not name.endswith("/embedding") or (tied and name.endswith("/embed/embedding"))
-    )
-    queries = sum(math.prod(s[:-1]) for name, s in shapes.items() if name.endswith("/out/kernel"))
-    return 6 * multiplied + 12 * queries * length
+    trained, fixed = ({f"/{n}": x.shape for n, x in named(t).items()} for t in (params, frozen))
+    tied = not any("/head/" in name for name in trained | fixed)
+    lowest, total = min(map(_depth, trained), default=-1), 0
+    for shapes, has_gradient in ((trained, True), (fixed, False)):
+        for name, shape in shapes.items():
+            is_head = tied and name.endswith("/embed/embedding")
+            backward = is_head or _depth(name) >= lowest
+            if is_head or not name.endswith("/embedding"):
+                total += 2 * (1 + backward + has_gradient) * math.prod(shape)
+            if name.endswith("/out/kernel"):
+                total += (12 if backward else 4) * math.prod(shape[:-1]) * length
+    return total
+
+
+def _depth(name: str) -> float:
+    """-1 for a table, a block's number, 0 for the blocks of a scan, and infinity above them."""
+    if name.endswith("/embedding"):
+        return -1
+    number = re.search(r"\d+", name)
+    return 0 if "/stacked/" in name else int(number[0]) if number else math.inf
 
 
 def peak_flops(devices: Sequence[Any]) -> float | None:

@@ -49,7 +49,8 @@ class Way(abc.ABC):
         Args:
             run: the run.
             traffic: what it sends.
-            step: `make_step(run)`, for a way that takes its steps as they are.
+            step: `make_step(run)`, for a way that takes its steps as they are. A way that compiles
+                its own gives them `frozen_weights(run)` as an argument.
             feed: its batches; a way asks for those of a step with the step before as `after`.
 
         Raises:
@@ -83,7 +84,9 @@ class Way(abc.ABC):
         extra = {}
         if run.features:
             batch = run.dataset.train[np.zeros(1, np.int64)]
-            rows = lambda key: run.rows(*run.task.init(key), batch)
+            features = run.task.features
+            assert features is not None
+            rows = lambda key: features(*run.task.init(key), batch).reshape(1, -1)
             extra["features"] = jax.eval_shape(rows, jax.random.key(0))
         return Traffic.of(run.tx, like, run.workers.num, only=only, **extra)
 

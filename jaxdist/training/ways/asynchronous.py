@@ -16,6 +16,7 @@ from jaxdist.checks import check_integer
 from jaxdist.traffic import Traffic
 from jaxdist.training.due import traffic_of
 from jaxdist.training.feed import Advance, Feed, Progress
+from jaxdist.training.frozen import abstract_frozen, frozen_weights
 from jaxdist.training.multihost import Store
 from jaxdist.training.run import Run
 from jaxdist.training.state import abstract
@@ -113,10 +114,12 @@ def _make_rounds(run: Run, traffic: Traffic, way: Asynchronous, plain: Step, fee
         steps[mine] = np.asarray(own[-1])
         latest["loss sum"] = zero
         key = jax.device_put(state.key.addressable_data(0), here.replicated)
+        frozen = frozen_weights(run)
+        frozen_here = jax.tree.map(lambda x: _on_mesh(x, here), frozen)
         for turn, active in enumerate(turns(done // way.trigger)):
             batch = _here(run, feed.batch(steps, by=by))
             active = np.broadcast_to(active, mine.shape)
-            shared = np.int32(done + min(turn, way.trigger - 1)), key
+            shared = np.int32(done + min(turn, way.trigger - 1)), key, frozen_here
             _, (own, latest) = step(shared, own, latest, here.put((mine, active)), batch)
             jax.block_until_ready(latest["loss"])
             steps[mine] += active
@@ -124,7 +127,7 @@ def _make_rounds(run: Run, traffic: Traffic, way: Asynchronous, plain: Step, fee
         own, metrics = _everywhere(run, (own, latest))
         losses = [metrics.pop("loss sum")]
         probe = feed.probe(end - 1)
-        step_done, (own, of_sync) = sync((state.step, state.key), own, metrics["loss"], probe)
+        step_done, (own, of_sync) = sync((*state.shared, frozen), own, metrics["loss"], probe)
         return Progress(end, state.after(step_done, own), metrics | of_sync, losses)
 
     return advance
@@ -155,7 +158,7 @@ def _masks(steps: np.ndarray) -> Iterator[np.ndarray]:
 def _of_local_steps(run: Run, feed: Feed, step: Step) -> dict[str, jax.ShapeDtypeStruct]:
     """The metrics of a step, `[W, ...]`, that are not the rule's."""
     start = abstract(run)
-    _, metrics = jax.eval_shape(step, start, feed.shapes, None)
+    _, metrics = jax.eval_shape(step, start, feed.shapes, None, abstract_frozen(run))
     of_rule = jax.eval_shape(rules.metrics, start.opt_state)
     return {name: like for name, like in metrics.items() if name not in of_rule}
 
@@ -165,8 +168,8 @@ def _make_local_step(run: Run, here: Workers) -> Callable:
     one = worker_step(run, only=("local",))
 
     def one_worker(shared, own, latest, who, batch):
-        (step, key), (me, active) = shared, who
-        new, metrics = one(step, key, me, own, batch, None)
+        (step, key, frozen), (me, active) = shared, who
+        new, metrics = one(step, key, me, own, batch, None, frozen)
         values = {name: metrics[name] for name in latest if name in metrics}
         values["loss sum"] = latest["loss sum"] + metrics["loss"]
         pick = lambda new, old: jnp.where(active, new, old)
@@ -180,14 +183,14 @@ def _make_sync(run: Run, trigger: int) -> Callable:
     probe_gradient = make_probe_gradient(run)
 
     def one_worker(shared, own, loss, probe):
-        start, key = shared
+        start, key, frozen = shared
         end = start + trigger
         params, model_state, opt_state, taken = own
         extra = {}
         if probe is not None:
             me = collectives.index(run.workers.axis)
             rng = jax.random.fold_in(jax.random.fold_in(key, end - 1), me)
-            extra["probe_grad"] = probe_gradient(params, model_state, probe, rng)
+            extra["probe_grad"] = probe_gradient(params, model_state, probe, rng, frozen)
         params, opt_state = rules.communicate(
             run.tx, opt_state, params, step=end - 1, value=loss, **extra
         )
@@ -208,6 +211,14 @@ def _here(run: Run, tree: Any) -> Any:
     """This process's part of stacked arrays, on its own mesh; nothing is copied."""
     part = multihost_utils.global_array_to_host_local_array
     return jax.tree.map(lambda x: part(x, run.workers.mesh, _spec(x)), tree)
+
+
+def _on_mesh(x: jax.Array, here: Workers) -> jax.Array:
+    """An array that all workers share, on this process's own mesh; nothing is copied."""
+    assert isinstance(x.sharding, jax.NamedSharding)
+    sharding = jax.NamedSharding(here.mesh, x.sharding.spec)
+    shards = [shard.data for shard in x.addressable_shards]
+    return jax.make_array_from_single_device_arrays(x.shape, sharding, shards)
 
 
 def _everywhere(run: Run, tree: Any) -> Any:

@@ -4,6 +4,7 @@ import dataclasses
 
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed, Progress
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.run import Run
 from jaxdist.training.step import Step
 from jaxdist.training.way import Way
@@ -18,7 +19,7 @@ class EveryStep(Way):
 
         def advance(state, done):
             batch = feed.batch(done, after=state.step)
-            state, metrics = step(state, batch, feed.probe(done))
+            state, metrics = step(state, batch, feed.probe(done), frozen_weights(run))
             return Progress(done + 1, state, metrics, [metrics["loss"]])
 
         return advance

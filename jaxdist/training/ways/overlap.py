@@ -12,6 +12,7 @@ from jaxdist import rules
 from jaxdist.traffic import Traffic
 from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.feed import Advance, Feed, Progress, Settling
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.run import Run
 from jaxdist.training.step import Step, make_step
 from jaxdist.training.way import Way
@@ -86,7 +87,7 @@ def _make_overlap(run: Run, others: Workers, feed: Feed) -> Advance:
         if launched or used:
             state = land(state)
         batch = feed.batch(done, after=state.step)
-        state, metrics = step(state, batch, feed.probe(done))
+        state, metrics = step(state, batch, feed.probe(done), frozen_weights(run))
         if launched:
             own = state.params, _rule_states(state.opt_state)
             flying.append(launch(done, *_move(own, run.workers, others)))

@@ -10,6 +10,7 @@ from jaxdist.checks import check_integer
 from jaxdist.steps import at_step
 from jaxdist.traffic import Traffic
 from jaxdist.training.feed import Advance, Feed, Progress
+from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.run import Run
 from jaxdist.training.step import Step, worker_step
 from jaxdist.training.way import Way
@@ -79,7 +80,8 @@ def _make_rounds(run: Run, traffic: Traffic, length: int, feed: Feed) -> Advance
             programs[pattern] = round_program(run, traffic, done)
         take = lambda t: (feed.batch(t, after=state.step), feed.probe(t))
         batches = [take(t) for t in range(done, end)]
-        step, (own, metrics, losses) = programs[pattern](state.shared, state.own, batches)
+        shared = *state.shared, frozen_weights(run)
+        step, (own, metrics, losses) = programs[pattern](shared, state.own, batches)
         return Progress(end, state.after(step, own), metrics, losses)
 
     return advance
@@ -95,16 +97,17 @@ def round_program(run: Run, traffic: Traffic, start: int) -> Callable:
 
     Returns:
         `program(shared, own, batches) -> (step, (own, metrics, losses))`, where `batches` is a list
-        of (batch, probe) for each step, and the metrics are those of the last.
+        of (batch, probe) for each step, and the metrics are those of the last. `shared` is
+        `TrainState.shared`, followed by the frozen weights if there are any.
     """
     one = worker_step(run)
 
     def one_worker(shared, own, batches):
-        step, key = shared
+        step, key, *frozen = shared
         me, losses = collectives.index(run.workers.axis), []
         for i, (batch, probe) in enumerate(batches):
             with at_step(start + i):
-                own, metrics = one(step + i, key, me, own, batch, probe)
+                own, metrics = one(step + i, key, me, own, batch, probe, *frozen)
             losses.append(metrics["loss"])
         return step + len(batches), (own, metrics, losses)
 
