@@ -266,7 +266,7 @@ class Rounds(Way):
         def advance(state, done):
             keep, about, mine = feed.batch(done, after=state.step)
             extra, frozen = state.extra, frozen_weights(run)
-            shared = Shared(*state.shared, extra["server"], extra["past"], about, frozen)
+            shared = Shared(state.step, state.key, extra["server"], extra["past"], about, frozen)
             clients = states.of(extra["clients"], mine.slots)
             (number, server), (params, clients, metrics) = compiled(shared, clients, mine)
             past = _kept(extra["past"], server.params, keep) if extra["past"] else ()
@@ -292,7 +292,8 @@ class Rounds(Way):
             shape, place = mine.slots.real.shape, run.workers.sharding
             of = lambda x: jax.ShapeDtypeStruct((*shape, *x.shape), x.dtype, sharding=place)
             clients = jax.tree.map(of, jax.eval_shape(make))
-        return Shared(*state.shared, server, past, about, abstract_frozen(run)), clients, mine
+        shared = Shared(state.step, state.key, server, past, about, abstract_frozen(run))
+        return shared, clients, mine
 
     def _one_worker(self, run: Run) -> Callable:
         num, axis, chained = len(self.parts), run.workers.axis, self.plan(run).rounds.chained

@@ -64,6 +64,8 @@ def read(workdirs: Sequence[str | Path]) -> list[Run]:
         group = name.rpartition("/seed_")[0] if of_seed(folder) else name
         config = flatten(saved.pop("config"))
         saved.pop("dataset", None)
+        if isinstance(saved.get("base"), dict):
+            saved["base"].pop("saved", None)  # a list of every leaf's name
         diverged = record.divergence(folder) is not None
         finished = storage.is_file(folder / record.SUMMARY) and not diverged
         runs.append(Run(name, group, folder, config, flatten(saved), lines, finished, diverged))

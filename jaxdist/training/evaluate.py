@@ -298,7 +298,7 @@ class _Evaluation:
 
     def _score(self, frozen: Any, params: Any, statistics: Any, batch: Any) -> Any:
         """The sums `[W, ...]` of one candidate on each worker's own batch."""
-        one = lambda shared, statistics, batch: ((), self._sums(*shared, statistics, batch))
+        one = lambda shared, *own: ((), self._sums(*shared, *own))
         return self.run.workers.spmd(one)((frozen, params), statistics, batch)[1]
 
     def _score_workers(self, frozen: Any, own: Any, batch: Any) -> Any:
