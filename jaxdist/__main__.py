@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from jaxdist._version import __version__
 from jaxdist.launch.allocator import keep_freed_memory
+from jaxdist.launch.deadline import exit_within
 from jaxdist.names import missing_extra, nearest
 
 COMMANDS = {
@@ -58,6 +59,10 @@ def main(argv: Sequence[str] | None = None) -> None:
         if "--traceback" in arguments or (advice := missing_extra(error)) is None:
             raise
         _fail(f"jaxdist {name} {advice}")
+    except SystemExit as stop:
+        if argv is None and isinstance(stop.__context__, OSError) and isinstance(stop.code, int):
+            exit_within(10, stop.code)
+        raise
 
 
 def _fail(message: str) -> None:

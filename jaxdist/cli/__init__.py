@@ -81,7 +81,7 @@ def path(text: str) -> Path:
     try:
         return local_path("it", text)
     except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+        raise argparse.ArgumentTypeError(str(error).removeprefix("it=")) from None
 
 
 def location(text: str) -> Any:
@@ -91,7 +91,7 @@ def location(text: str) -> Any:
     try:
         return storage.path("it", text)
     except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+        raise argparse.ArgumentTypeError(str(error).removeprefix("it=")) from None
 
 
 def add_unfinished_status(parser: argparse.ArgumentParser) -> None:
