@@ -30,6 +30,7 @@ nav:
       - Evaluation and validation: evaluation.md
       - Pretrained models and export: start_and_end.md
       - Fine-tune a language model: language_models.md
+      - Fine-tune with LoRA: lora.md
       - Decentralised training: graphs.md
       - Compression: compression.md
       - Overlap and stragglers: time.md

@@ -2,8 +2,6 @@
 
 import dataclasses
 
-from jaxdist.checks import check_above, check_integer
-
 
 @dataclasses.dataclass(frozen=True)
 class Lora:
@@ -15,7 +13,7 @@ class Lora:
         targets: Matrices to adapt, as layer names (query value) or patterns for paths (blocks/0).
             The default is all attention and MLP matrices, or another model's dense layers.
         full: Parameters to train in full beside the adapters, such as a new head, as patterns of
-            --freeze. The default is BERT's task head, and nothing in other models.
+            --freeze. BERT's task head is trained in full unless --freeze names it.
         freeze_a: Train only the factor B of each update A B, which makes averaging exact.
     """
 
@@ -28,10 +26,6 @@ class Lora:
     def __post_init__(self) -> None:
         for name in ("targets", "full"):
             object.__setattr__(self, name, as_patterns(getattr(self, name)))
-        if self.rank is not None:
-            check_integer("lora.rank", self.rank, 1)
-        if self.alpha is not None:
-            check_above("lora.alpha", self.alpha)
 
 
 def as_patterns(given: str | tuple[str, ...]) -> tuple[str, ...]:

@@ -97,7 +97,7 @@ def _partly_frozen(config: Config, task: Task) -> Task:
     """The task with the run's frozen parameters and adapters."""
     dtype, of = lookup(PRECISIONS, config.frozen_precision, "frozen_precision"), config.lora
     if of.rank is not None:
-        chosen: dict[str, Any] = {"full": of.full or None, "freeze": config.freeze}
+        chosen: dict[str, Any] = {"full": of.full, "freeze": config.freeze}
         targets = of.targets or None
         return lora(task, of.rank, of.alpha, targets, **chosen, freeze_a=of.freeze_a, dtype=dtype)
     for name, value in vars(of).items():

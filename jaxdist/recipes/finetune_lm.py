@@ -3,6 +3,7 @@
 Data:      text, JSON Lines or Parquet, see docs/language_models.md
 Command:   jaxdist train --config finetune_lm --start hf://HuggingFaceTB/SmolLM2-135M
            --data.path my.txt --rule diloco --workers 2 --workdir run
+           For LoRA, add --lora.rank 8 --learning_rate 1e-3; see docs/lora.md
 Hardware:  one accelerator for each worker, with `--precision bf16`; a CPU for a few steps
 Time:      not measured; jaxdist preflight estimates it
 Expected:  depends on the model and the text

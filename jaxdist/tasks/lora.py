@@ -28,7 +28,7 @@ def lora(
     alpha: float | None = None,
     targets: Patterns | None = None,
     *,
-    full: Patterns | None = None,
+    full: Patterns = (),
     freeze: Patterns = (),
     freeze_a: bool = False,
     dtype: Any = None,
@@ -49,7 +49,7 @@ def lora(
             part of a path ("blocks/0"); "!" exempts. None takes the attention and MLP matrices of
             jaxdist's Transformers, and the dense layers of other models. Convolutions can be named.
         full: parameters to train in full beside the adapters, such as a new head, as patterns of
-            `tasks.freeze`. None takes the task head of a `models.bert`, and nothing of others.
+            `tasks.freeze`. The task head of a `models.bert` is among them unless `targets` has it.
         freeze: parameters that do not change at all, although `targets` or `full` selects them.
         freeze_a: train B alone. All workers then share A, so the mean of their factors gives
             exactly the mean of their updates.
@@ -96,7 +96,7 @@ def lora(
         return trained, frozen
 
     def assembled(trained: Params, frozen: Params, is_step: bool) -> Params:
-        leaves = named(trained) | named(frozen)
+        leaves = named(frozen) | named(trained)
 
         def leaf(path: str) -> Any:
             x, own = leaves[path], like[path].dtype
@@ -130,7 +130,7 @@ def _chosen(
     like: Mapping[str, Any],
     stacked: set[str],
     targets: Patterns | None,
-    full: Patterns | None,
+    full: Patterns,
     freeze: list[str],
 ) -> tuple[dict[str, Kernel], set[str]]:
     """The kernels that get factors, and the paths of the parameters that are trained in full."""
@@ -139,10 +139,9 @@ def _chosen(
         adapted = lora_targets.default_targets(found, like)
     else:
         adapted = lora_targets.named_targets(found, _listed(targets))
-    if full is None:
-        whole = lora_targets.task_head(like) - adapted
-    else:
-        whole = matching(like, full, argument="lora.full", stacked=stacked) if full else set()
+    whole = lora_targets.task_head(like) - adapted
+    if full:
+        whole |= matching(like, full, argument="lora.full", stacked=stacked)
     frozen = lora_targets.excluded(like, freeze, adapted | whole, stacked)
     if not (adapted := adapted - whole - frozen):
         raise ValueError(
