@@ -149,6 +149,8 @@ def attached(workdir: storage.Location, run: Run, copy: str | Path | None = None
     if run.task.split is None:
         if copy is not None:
             raise ValueError(f"base={str(copy)!r} has no effect: the run has no frozen weights")
+        if record.trained_config(workdir) is not None:
+            _check_parameters(workdir, _recorded(workdir), run)
         return run
     if not steps_in(workdir / record.CHECKPOINTS):
         if copy is not None:
@@ -158,16 +160,20 @@ def attached(workdir: storage.Location, run: Run, copy: str | Path | None = None
             )
         return dataclasses.replace(run, base=None)
     about = _recorded(workdir)
-    if (before := about.get("parameters")) != (now := _parameters(run)):
-        said = lambda counts: " and ".join(f"{n:,} {kind}" for kind, n in counts.items()) or "no"
-        raise ValueError(
-            f"the run in {str(workdir)!r} has {said(before or {})} frozen parameters, but this one "
-            f"has {said(now)}. Nothing was changed"
-        )
+    _check_parameters(workdir, about, run)
     if copy is not None and not hub.is_address(copy):
         copy = storage.absolute(storage.path("base", copy))
     base = StoredBase(workdir, about, None if copy is None else str(copy))
     return dataclasses.replace(run, base=base)
+
+
+def _check_parameters(workdir: storage.Location, about: Mapping[str, Any], run: Run) -> None:
+    if (before := about.get("parameters", {})) != (now := _parameters(run)):
+        said = lambda counts: " and ".join(f"{n:,} {kind}" for kind, n in counts.items()) or "none"
+        raise ValueError(
+            f"the run in {str(workdir)!r} has other frozen parameters: {said(before)} there, "
+            f"{said(now)} here. Nothing was changed"
+        )
 
 
 def _recorded(workdir: storage.Location) -> dict[str, Any]:

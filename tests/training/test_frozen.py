@@ -289,10 +289,9 @@ def test_a_file_is_recorded_and_a_moved_or_changed_one_is_named(tmp_path):
     portable.write(file, portable.portable((WEIGHTS | {"low": WEIGHTS["low"] + 1}, {})))
     with pytest.raises(ValueError, match="its weights differ"):
         trained(workdir, start_at(file), 4)
-    with pytest.raises(
-        ValueError, match="48 bfloat16 frozen parameters, but this one has 48 float"
-    ):
-        trained(workdir, start_at(file), 4, TASK)
+    for task, here in (TASK, "48 float32"), (WHOLE, "none"):
+        with pytest.raises(ValueError, match=f"frozen parameters: 48 bfloat16 there, {here} here"):
+            trained(workdir, start_at(file), 4, task)
     assert contents(workdir) == before
 
     trained(workdir, start_at(file), 4, base=copy)
