@@ -129,7 +129,7 @@ def sizes(run: Run, full: Run) -> dict[str, Any]:
     def synced(run: Run) -> int:
         arguments = abstract(run), Feed(run).shapes, None, abstract_frozen(run)
         program = jax.jit(make_step(run)).lower(*arguments).compile()
-        return sum(collective.bytes for collective in hlo.compiled(program.as_text()))
+        return sum(collective.bytes for collective in hlo.compiled(program.as_text() or ""))
 
     found = {
         "sync_bytes": (synced(run), synced(full)),

@@ -260,7 +260,7 @@ def from_plain(plain: Mapping[str, Any]) -> Config:
         lookup(fields, name, "config key")
     parts = {slot: read_plain(slot, plain[slot]) for slot in SLOTS if slot in plain}
     nested = {kind.__name__.lower(): kind for kind in (Augment, Clock, Mesh, Federated, Lora)}
-    read = {name: kind(**plain.get(name, {})) for name, kind in nested.items()}
+    read: dict[str, Any] = {name: kind(**plain.get(name, {})) for name, kind in nested.items()}
     read |= {name: tuple(plain[name]) for name in ("start_prefix",) if name in plain}
     read |= {name: new[plain[name]] for name, new in OLD_VALUES.items() if plain.get(name) in new}
     values: dict[str, Any] = {**plain, **parts, **read}

@@ -146,7 +146,7 @@ def adapted_model(config: Config, loaded: Loaded) -> tuple[str | None, str | Non
     about = loaded.base or {}
     if config.start_prefix or not isinstance(loaded.run.start, PretrainedStart):
         return None, None
-    address = about.get("from", config.start)
+    address = str(about.get("from", config.start))
     if hub.is_address(address):
         address = address.removeprefix(HUB).partition("@")[0]
     return address, about.get("revision")
