@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, overload
+from typing import Any, NamedTuple, TypeVar
 
 from jaxdist import checks, hub, pretrained, storage
 from jaxdist.config import build, opening, read_run
@@ -13,6 +13,8 @@ from jaxdist.training import hf_files, record
 
 NEW_TOKENS = 100
 """The default of `max_new_tokens`, for a model with enough positions."""
+
+Text = TypeVar("Text", str, list[str])
 
 _DECODERS = ("transformer", "llama")
 _SETTINGS = ("generation_config.json", hf_files.CONFIG)
@@ -36,15 +38,9 @@ class _LanguageModel(NamedTuple):
     max_length: int
 
 
-@overload
-def sample(source: str | Path, prompt: str, **options: Any) -> str: ...
-@overload
-def sample(
-    source: str | Path, prompt: list[str] | tuple[str, ...], **options: Any
-) -> list[str]: ...
 def sample(
     source: str | Path,
-    prompt: str | Sequence[str],
+    prompt: Text,
     *,
     max_new_tokens: int | None = None,
     temperature: float = 0.0,
@@ -54,7 +50,7 @@ def sample(
     step: int | None = None,
     base: str | None = None,
     tokenizer: str | None = None,
-) -> str | list[str]:
+) -> Text:
     """The text with which a language model continues a prompt, up to its end token.
 
     The model runs in float32 on one device, with a key-value cache. Each call reads the weights
@@ -82,7 +78,7 @@ def sample(
         ValueError: if the source is no causal language model or has no tokenizer, a prompt is
             empty or too long, or an option is out of range or would have no effect.
     """
-    prompts = [*prompt] if isinstance(prompt, list | tuple) else [prompt]
+    prompts: list[Any] = [*prompt] if isinstance(prompt, list | tuple) else [prompt]
     if not prompts or not all(isinstance(text, str) for text in prompts):
         raise ValueError(f"prompt={prompt!r:.60} must be a text or a list of texts")
     if not all(prompts):
@@ -108,7 +104,9 @@ def sample(
         seed=seed or 0,
     )
     texts = [_continuation(found.codec, *ids) for ids in zip(encoded, generated, strict=True)]
-    return texts[0] if isinstance(prompt, str) else texts
+    if isinstance(prompt, str):
+        return texts[0]
+    return texts
 
 
 def _check_options(

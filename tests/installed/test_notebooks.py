@@ -1,7 +1,7 @@
 """Every notebook runs from its first cell to its last against the wheel, outside the checkout.
 
 By default the notebooks are made smaller and share one kernel. With `TESTS_FULL=1` each runs as it
-is written, in a kernel of its own.
+is written, in a kernel of its own. A tiny random model always replaces a download.
 """
 
 import os
@@ -12,6 +12,7 @@ from jupyter_client import AsyncKernelManager
 from jupyter_client.kernelspec import KernelSpec
 from nbclient import NotebookClient
 
+from tests.cli.test_finetune import write_checkpoint
 from tests.conftest import STARTUP
 from tests.installed.conftest import Environment
 from tests.pairwise import FULL
@@ -55,8 +56,19 @@ SMALLER = {
         "enumerate(views.items())": "enumerate([*views.items()][1:])",
         "in views.items():": "in [*views.items()][1:]:",
     },
+    "09": {"steps=96": "steps=2", "period=8": "period=2", "eval_every=16": "eval_every=2"},
 }
 """Replacements in the code of each notebook, by its number. Each must still match."""
+
+OFFLINE = {
+    "09": {
+        '"hf://HuggingFaceTB/SmolLM2-135M"': '"tiny_model"',
+        '["A class definition", "If an exception occurs"]': '["a b", "c"]',
+        '"length": 128': '"length": 8',
+        "max_new_tokens=40": "max_new_tokens=4",
+    },
+}
+"""Replacements that always apply, because the tests download nothing."""
 
 RESET = '%reset -f\n%config InlineBackend.figure_formats = ["png"]'
 """A cell between two notebooks, so that neither can use the other's variables."""
@@ -64,9 +76,10 @@ RESET = '%reset -f\n%config InlineBackend.figure_formats = ["png"]'
 
 def cells_of(path):
     cells = code_cells(nbformat.read(path, as_version=nbformat.NO_CONVERT))
-    for old, new in SMALLER.get(path.name[:2], {}).items():
+    offline = OFFLINE.get(path.name[:2], {})
+    for old, new in (SMALLER.get(path.name[:2], {}) | offline).items():
         assert any(old in cell.source for cell in cells), f"{path.name} no longer has {old!r}"
-        for cell in [] if FULL else cells:
+        for cell in [] if FULL and old not in offline else cells:
             cell.source = cell.source.replace(old, new)
     return cells
 
@@ -79,6 +92,7 @@ def cells_of(path):
 def test_notebooks_run(paths, wheel, tmp_path, monkeypatch):
     """The first notebook installs the wheel from its own first cell; the others find it there."""
     environment = Environment.create(tmp_path / "empty")
+    write_checkpoint(tmp_path / "tiny_model")
     notebooks = {path.name: cells_of(path) for path in paths}
     first = notebooks[paths[0].name][0]
     first.source = with_source(first.source, wheel)
@@ -90,7 +104,7 @@ def test_notebooks_run(paths, wheel, tmp_path, monkeypatch):
         argv = (environment.python, "-m", "ipykernel_launcher", "-f", "{connection_file}")
         kernel_spec = KernelSpec(argv=list(argv), language="python", display_name="tests")
 
-    for folder in ("JUPYTER_RUNTIME_DIR", "IPYTHONDIR"):
+    for folder in ("JUPYTER_RUNTIME_DIR", "IPYTHONDIR", "XDG_CACHE_HOME"):
         monkeypatch.setenv(folder, str(tmp_path))
     client = NotebookClient(
         joined,
