@@ -24,7 +24,8 @@ def programs(run: Run) -> dict[str, jax.stages.Lowered]:
 @functools.cache
 def _program(sharding: jax.sharding.Sharding) -> jax.stages.Wrapped:
     options = None
-    if next(iter(sharding.device_set)).platform == "cpu":
+    device: Any = next(iter(sharding.device_set))
+    if device.platform == "cpu":
         # This pass keeps the bitcast out of the sum, which takes a copy of the whole state.
         options = {"xla_disable_hlo_passes": "tree_reduction_rewriter"}
     return jax.jit(_bit_sums, out_shardings=sharding, compiler_options=options)

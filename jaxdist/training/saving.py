@@ -86,7 +86,7 @@ class Saves:
         _silence()
         waits = size > LARGE and jax.default_backend() == "cpu" and available_memory() < ROOM * size
         if size > LARGE:
-            release_freed_memory()
+            release_freed_memory()  # only now, as the next step takes its temporaries back
         self._attempt(step, lambda: self.manager.save(step, args=args))
         self._running = step, self._waiter.submit(_finish, self.manager, size)
         if waits:
