@@ -78,6 +78,7 @@ nav:
           - losses: reference/losses.md
           - models: reference/models.md
           - pretrained: reference/pretrained.md
+          - generation: reference/generation.md
           - data: reference/data.md
           - tasks: reference/tasks.md
           - adversarial: reference/adversarial.md

@@ -11,6 +11,8 @@ from jaxdist.data.tokenizer import Tokenizer
 from jaxdist.models import Model, decoding
 from jaxdist.training import hf_files, record
 
+__all__ = ["sample"]
+
 NEW_TOKENS = 100
 """The default of `max_new_tokens`, for a model with enough positions."""
 

@@ -84,7 +84,7 @@ def test_every_public_name_has_an_entry_in_the_reference(reference):
 
 def test_every_module_is_an_attribute_of_the_package(reference):
     modules = {*reference.rooms()} - {*reference.SUPPORT}
-    assert {*jaxdist.__all__} == modules | {"Workers", "__version__", "load"}
+    assert {*jaxdist.__all__} == modules | {"Workers", "__version__", "load", "sample"}
     assert [*jaxdist.__all__] == dir(jaxdist)
     assert all(inspect.ismodule(getattr(jaxdist, name)) for name in modules)
 
