@@ -18,13 +18,13 @@ def normal(*shape):
 @pytest.mark.parametrize(
     ("stride", "padding", "image", "used"),
     [
-        (1, [(1, 1), (1, 1)], (8, 7), ["convolution", "convolution", "kernel_gradient"]),
+        (1, [(1, 1), (1, 1)], (8, 12), ["convolution", "convolution", "kernel_gradient"]),
         (2, [(1, 1), (0, 1)], (7, 8), ["upsampling"]),
     ],
 )
 def test_values_and_gradients(stride, padding, image, used, monkeypatch):
     monkeypatch.setattr(convolution, "CACHED", 0)
-    monkeypatch.setattr(winograd, "PIXELS", 0)  # two examples in a block, and one left over
+    monkeypatch.setattr(winograd, "PIXELS", 200)  # two examples in a block, and one left over
     calls = []
 
     def spy(module, name):
