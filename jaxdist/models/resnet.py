@@ -7,7 +7,7 @@ import jax.numpy as jnp
 from flax import nnx
 
 from jaxdist import checks
-from jaxdist.models import layers
+from jaxdist.models import layers, norms
 from jaxdist.models.convolution import convolve_fast
 from jaxdist.models.functional import Model, functional
 from jaxdist.models.isqrt_cov import check_pooling, pooling
@@ -22,7 +22,7 @@ class Normalized(nnx.Module):
     def __init__(self, features_in, features_out, size, rngs, *, stride=1):
         self.conv = layers.conv(features_in, features_out, size, rngs, stride=stride)
         self.conv.conv_general_dilated = convolve_fast
-        self.norm = layers.batch_norm(features_out, rngs)
+        self.norm = norms.BatchNorm(features_out, rngs)
 
     def __call__(self, x):
         return self.norm(self.conv(x))
