@@ -16,7 +16,7 @@ from jax.sharding import PartitionSpec
 from jaxdist.axes import inside
 from jaxdist.losses.logits import is_correct
 from jaxdist.losses.output_regularized import IGNORED, is_labelled
-from jaxdist.trees import vary
+from jaxdist.trees import once, vary
 
 LARGE = 2**22
 """Logits of a batch from which `tasks.language_model` computes them in chunks."""
@@ -94,7 +94,9 @@ def _summed_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
     @functools.partial(jax.checkpoint, prevent_cse=False)  # matters for second derivatives only
     def add(d_head: jax.Array, each: tuple[jax.Array, jax.Array]) -> tuple[jax.Array, Any]:
         x, y = each
-        loss, weights, total = _softmax(_logits(x, table), y)
+        # XLA's CPU backend would fuse the matmul with the softmax, which makes the matmul slower.
+        logits = once(_logits, x, table) if _on_one_cpu() else _logits(x, table)
+        loss, weights, total = _softmax(logits, y)
         d_logits = jnp.where((y == IGNORED)[..., None], 0, weights / total - _is_label(weights, y))
         d_logits = d_logits.astype(x.dtype)
         # The barrier keeps XLA's CPU backend from folding the transpose into a slower matmul.
@@ -113,8 +115,10 @@ def _softmax(logits: jax.Array, labels: jax.Array) -> tuple[jax.Array, jax.Array
     top = lax.stop_gradient(logits.max(-1, keepdims=True))
     weights = jnp.exp(logits - top)
     total = weights.sum(-1, keepdims=True)
-    # Not a gather: XLA cannot partition one along sharded classes.
-    taken = jnp.where(_is_label(logits, labels), logits, 0).sum(-1)
+    if _on_one_cpu():
+        taken = jnp.take_along_axis(logits, labels[..., None], -1, mode="clip")[..., 0]
+    else:  # XLA cannot partition a gather along sharded classes
+        taken = jnp.where(_is_label(logits, labels), logits, 0).sum(-1)
     loss = top[..., 0] - taken + jnp.log(total[..., 0])
     is_known = (labels >= 0) & (labels < logits.shape[-1])
     return jnp.where(is_known, loss, jnp.where(labels == IGNORED, 0, jnp.nan)), weights, total
@@ -148,12 +152,16 @@ def _in_chunks(x: jax.Array, chunk: int | None, padding: int) -> jax.Array:
 
 def _chunk() -> int:
     """Tokens whose logits stay in a CPU's cache, or enough to keep an accelerator's units busy."""
-    return 256 if _platform() == "cpu" else 1024
+    return 512 if _platform() == "cpu" else 1024
 
 
 def _platform() -> str:
     device = getattr(jax.sharding.get_abstract_mesh(), "abstract_device", None)
     return (device or jax.local_devices()[0]).platform
+
+
+def _on_one_cpu() -> bool:
+    return _platform() == "cpu" and math.prod(inside().values()) == 1
 
 
 def _examples(number: int) -> str | None:
