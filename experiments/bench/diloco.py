@@ -91,7 +91,7 @@ class OnRequest(EveryStep):
         def when_asked(state: TrainState, done: int) -> Progress:
             nonlocal until
             if done == until:
-                jax.block_until_ready(state)
+                jax.block_until_ready(jax.live_arrays())  # the log's programs count too
                 if done:
                     print("done", file=self.answers, flush=True)
                 until += self._next_steps(state)
