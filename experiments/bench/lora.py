@@ -81,7 +81,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         prog=f"python -m {MODULE}",
         description="LoRA's bytes over full fine-tuning's, and its tokens per second over peft's.",
     )
-    parser.add_argument("--rounds", type=POSITIVE, default=4, help="periods that are timed")
+    parser.add_argument("--rounds", type=POSITIVE, default=3, help="periods that are timed")
     parser.add_argument("--tiny", action="store_true", help="try the command with a tiny model")
     parser.add_argument(processes.CHILD, type=Path, help=argparse.SUPPRESS)
     words = sys.argv[1:] if argv is None else [*argv]
