@@ -44,9 +44,9 @@ def make_step(run: Run, only: Sequence[str] = PARTS) -> Step:
     one = worker_step(run, only)
 
     def one_worker(shared, own, batch, probe):
-        step, key, frozen = shared
+        step, key, *frozen = shared
         me = collectives.index(run.workers.axis)
-        return step + 1, one(step, key, me, own, batch, probe, frozen)
+        return step + 1, one(step, key, me, own, batch, probe, *frozen)
 
     compiled = run.workers.spmd(one_worker, donate_argnums=1)
 
