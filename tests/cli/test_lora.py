@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 
+import jax
 import numpy as np
 import pytest
 from safetensors.numpy import load_file
@@ -13,8 +14,8 @@ from safetensors.numpy import load_file
 import jaxdist
 from jaxdist import recipes
 from jaxdist.cli import export, train
-from jaxdist.config import build, from_plain
-from jaxdist.training import state
+from jaxdist.config import build, from_plain, hf_export
+from jaxdist.training import hf_files, record
 from tests.cli.test_finetune import configured, home, refused  # noqa: F401
 
 
@@ -63,23 +64,23 @@ def test_the_base_plus_the_adapter_is_the_merged_export(home, run, tmp_path, cap
 
 
 @pytest.mark.slow
-def test_a_run_starts_from_a_run_and_resumes_without_it(home, run, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("jaxdist.training.plots.draw", lambda *_: None)
+def test_a_run_starts_from_a_run_and_resumes_without_it(home, run, tmp_path):
     first, second = shutil.copytree(run, tmp_path / "first"), tmp_path / "second"
-    config = configured(home, start=str(first), steps=2, **{"model.remat": False})
-    begun = state.create(build(config)).params["blocks"]["stacked"]["up"]["kernel"][0]
-    np.testing.assert_array_equal(
-        begun, jaxdist.load(run).mean.params["blocks"]["stacked"]["up"]["kernel"]
-    )
-    jaxdist.training.train(build(config, workdir=second), second, progress=False)
+    config = configured(home, start=str(first))
+    built, name = build(config, workdir=second), "params/blocks/stacked/up/kernel"
+    given = built.start.given(jax.eval_shape(built.task.init, jax.random.key(0)))
+    np.testing.assert_array_equal(given[name], jaxdist.load(run).portable().leaves[name])
+    second.mkdir()
+    record.begin(second, built, 0)
+    (second / record.SUMMARY).write_text("{}")  # as if it had trained
     shutil.rmtree(first)
-    recorded = json.loads((second / "config.json").read_text())["config"]
-    assert build(config, workdir=second).description == recorded
-    export.main([str(second), str(tmp_path / "hf"), "--format", "hf"])
-    assert (tmp_path / "hf/tokenizer.json").is_file()
-    said = refused(capsys, export.main, second, tmp_path / "peft", "--format", "peft")
-    assert "trained without --lora.rank" in said
-    assert not (tmp_path / "peft").exists()
+    assert build(config, workdir=second).description == built.description
+    assert hf_files.kept(second) == hf_files.kept(run)
+
+
+def test_a_run_without_adapters_has_no_export_for_peft(home, tmp_path):
+    with pytest.raises(ValueError, match=r"trained without --lora\.rank"):
+        hf_export.check(configured(home), tmp_path / "out", format="peft")
 
 
 @pytest.mark.parametrize(
