@@ -97,7 +97,7 @@ def _summed_jvp(primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
         # XLA's CPU backend would fuse the matmul with the softmax, which makes the matmul slower.
         logits = once(_logits, x, table) if _on_one_cpu() else _logits(x, table)
         loss, weights, total = _softmax(logits, y)
-        d_logits = jnp.where((y == IGNORED)[..., None], 0, weights / total - _is_label(weights, y))
+        d_logits = weights * ((y != IGNORED)[..., None] / total) - _is_label(weights, y)
         d_logits = d_logits.astype(x.dtype)
         # The barrier keeps XLA's CPU backend from folding the transpose into a slower matmul.
         transposed = lax.optimization_barrier(x.mT) if _platform() == "cpu" else x.mT
@@ -125,7 +125,7 @@ def _softmax(logits: jax.Array, labels: jax.Array) -> tuple[jax.Array, jax.Array
 
 
 def _is_label(logits: jax.Array, labels: jax.Array) -> jax.Array:
-    return lax.broadcasted_iota(jnp.int32, logits.shape, 2) == labels[..., None]
+    return jnp.arange(logits.shape[2])[None, None] == labels[..., None]
 
 
 def _logits(h: jax.Array, table: jax.Array) -> jax.Array:
