@@ -6,10 +6,9 @@ from typing import Literal
 import jax
 import jax.numpy as jnp
 import numpy as np
-from flax import nnx
 
 from jaxdist import checks
-from jaxdist.models import layers, stack
+from jaxdist.models import layers, norms, stack
 from jaxdist.models.functional import Model, functional
 from jaxdist.models.kv_cache import UNCACHED
 from jaxdist.models.stack import DEVIATION
@@ -63,14 +62,14 @@ class Block(stack.Block):
         self.heads = heads
         self.by_head = by_head
         self.rotary = rotary
-        self.norm1 = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
+        self.norm1 = norms.LayerNorm(width, epsilon=epsilon, rngs=rngs)
         qkv = layers.dense(width, 3 * width, rngs, deviation=DEVIATION)
         if by_head:  # two names, so that weights of one layout are never loaded into the other
             self.qkv_by_head = qkv
         else:
             self.qkv = qkv
         self.out = layers.dense(width, width, rngs, deviation=residual_deviation)
-        self.norm2 = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
+        self.norm2 = norms.LayerNorm(width, epsilon=epsilon, rngs=rngs)
         self.up = layers.dense(width, mlp_width, rngs, deviation=DEVIATION)
         self.down = layers.dense(mlp_width, width, rngs, deviation=residual_deviation)
         self.dropout = layers.dropout(dropout, rngs)
@@ -127,7 +126,7 @@ class Transformer(stack.Decoder):
             width, heads, mlp_width, dropout, rotary, residual_deviation, rngs, by_head, epsilon
         )
         self.stack(block, depth, remat=remat, scan=scan)
-        self.norm = nnx.LayerNorm(width, epsilon=epsilon, rngs=rngs)
+        self.norm = norms.LayerNorm(width, epsilon=epsilon, rngs=rngs)
         self.head = (
             None if tied else layers.dense(width, vocabulary, rngs, deviation=DEVIATION, bias=False)
         )
