@@ -47,6 +47,10 @@ class Learner:
     checkpoints: int = 1
 
     def __post_init__(self):
+        if self.task.split is not None:
+            raise ValueError(
+                "active learning trains every parameter, but the task has frozen ones (Task.split)"
+            )
         check_integer("steps", self.steps, 1)
         check_integer("batch_size", self.batch_size, 1)
         check_integer("checkpoints", self.checkpoints, 1)

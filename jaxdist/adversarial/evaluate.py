@@ -123,19 +123,23 @@ def robust_curve(
     ball.check(x)
     losses_of(scores, jnp.asarray(x), jnp.asarray(labels), "cross_entropy")  # checks what is given
 
+    if not isinstance(scores, jax.tree_util.Partial):  # whose arrays are arguments of the programs
+        scores = jax.tree_util.Partial(scores)
+
     def attack(loss):
-        def right(x, labels, key, radius):
+        def right(scores, x, labels, key, radius):
             inside = dataclasses.replace(ball, radius=radius)
             found, guided = run_apgd(
                 scores, x, labels, ball=inside, key=key, steps=steps, loss=loss
             )
             return is_correct(scores(found), labels), guided
 
-        program, place = jax.jit(right), shard_batch if all_devices else tuple
+        program = functools.partial(jax.jit(right), scores)
+        place = shard_batch if all_devices else tuple
         return lambda x, labels, key, radius: _tested(*program(*place((x, labels)), key, radius))
 
-    plain = jax.jit(lambda x, labels, key: is_correct(scores(x), labels))
-    right = _over(plain, x, labels, np.ones(len(x), bool), key, batch)
+    plain = jax.jit(lambda scores, x, labels, key: is_correct(scores(x), labels))
+    right = _over(functools.partial(plain, scores), x, labels, np.ones(len(x), bool), key, batch)
     after, curve = dict.fromkeys(losses, right), []
     programs = {name: attack(loss) for name, loss in losses.items()}
     for part in parts:

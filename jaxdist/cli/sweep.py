@@ -324,6 +324,7 @@ def within(config: "Config", budget: float, workdir: Path | None = None) -> "Con
 
     from jaxdist import rules
     from jaxdist.config import build
+    from jaxdist.training.state import initial_trained
 
     run, rule = build(config, workdir=workdir), config.rule
     if "period" not in rule.options():
@@ -331,7 +332,7 @@ def within(config: "Config", budget: float, workdir: Path | None = None) -> "Con
             f"bytes_budget={budget:g}: allowed are rules with a period to choose; {run.rule!r} has "
             f"no period"
         )
-    params, _ = jax.eval_shape(run.task.init, jax.random.key(0))
+    params, _ = jax.eval_shape(lambda: initial_trained(run))
     drop = config.drop(run.sampler.steps_per_epoch, total_steps=run.steps, axis=run.workers.axis)
     optimizer = optax.chain(config.optimizer(0.0), drop)
 

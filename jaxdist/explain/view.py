@@ -87,7 +87,10 @@ def view_of(
         pixel_range = task.pixel_range() if task.pixel_range else pixels.pixel_range(dataset)
     low, high = pixel_range
     stored = lambda x: low + (high - low) * x
-    predict = lambda x: task.predict(params, state, (stored(x), jnp.zeros(len(x), jnp.int32)))
+    of_point = lambda point, x: task.predict(*point, (stored(x), jnp.zeros(len(x), jnp.int32)))
+    predict: Callable[[jax.Array], jax.Array] = lambda x: of_point((params, state), x)
+    if task.split is not None:  # attacks then take the weights as arguments, not as constants
+        predict = jax.tree_util.Partial(of_point, jax.device_get((params, state)))
     if task.model is None:
         return View(predict)
     inputs = lambda x: normalize(stored(x), dataset.mean, dataset.std, dataset.scale)

@@ -26,7 +26,7 @@ def supervised(
     headline: Headline,
     *,
     augment: Augment | None = None,
-    **fields: Callable,
+    **fields: Any,
 ) -> Task:
     """A task on batches (x `[B, ...]`, y `[B, ...]`): `loss(model(normalize(x)), y)`.
 

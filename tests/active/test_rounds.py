@@ -18,7 +18,7 @@ from jaxdist.active import learner as learners
 from jaxdist.active import loop
 from jaxdist.data import Dataset, TreeSource, digits
 from jaxdist.models import mlp
-from jaxdist.tasks import classification
+from jaxdist.tasks import classification, freeze
 
 SETTINGS = {"seeds": (0, 5), "start": 8, "batch": 6, "rounds": 4}
 
@@ -257,3 +257,9 @@ def test_the_area_takes_budgets_of_any_width():
     curves = np.array([[0.5, 0.7, 0.8], [0.5, 0.5, 0.5]])
     np.testing.assert_allclose(active.aubc(curves, [0, 10, 20]), [0.675, 0.5])
     assert active.aubc(curves[0], [0, 10, 15]) == pytest.approx((6 + 3.75) / 15)
+
+
+def test_a_task_with_frozen_parameters_is_refused_and_not_trained_whole():
+    _, learner = small()
+    with pytest.raises(ValueError, match="the task has frozen ones"):
+        dataclasses.replace(learner, task=freeze(learner.task, "*/bias"))

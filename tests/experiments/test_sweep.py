@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from jaxdist import recipes
 from jaxdist.cli import sweep
 from jaxdist.reporting import comparison
 from jaxdist.tasks import ACCURACY
@@ -180,3 +181,9 @@ def test_configurations_of_one_name_and_folders_of_others_are_refused(trained, t
     assert "mine, seed 1: workdir" in said
     assert "another configuration" in said
     assert not trained
+
+
+def test_a_budget_of_bytes_leaves_out_frozen_parameters():
+    """Each of two workers sends the head, 1,290 float32 numbers, and a weight: twice fits."""
+    config = recipes.load("digits", rule="local_sgd", workers=2, steps=8, freeze=("hidden",))
+    assert sweep.within(config, 2 * 4 * 1291).rule.options()["period"] == 3
