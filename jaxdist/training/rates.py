@@ -69,8 +69,11 @@ def jump(run: Run, start: int, note: Mapping[str, Any]) -> str | None:
     rate = on_host(run.schedule)
     if math.isclose(before, rate(start - 1), rel_tol=1e-5):
         return None
+    now = rate(start)
+    digits = next((n for n in range(3, 7) if f"{before:.{n}g}" != f"{now:.{n}g}"), 7)
+    change = f"from {before:.{digits}g} to {now:.{digits}g}"
     return (
-        f"the learning rate jumps from {before:.3g} to {rate(start):.3g} at step {start}: the "
+        f"the learning rate jumps {change} at step {start}: the "
         f"schedule was made for {steps} steps and now spans {run.steps}. The result will differ "
         f"from a run of {run.steps} steps; for that run, use a new workdir"
     )
