@@ -253,7 +253,8 @@ def commands():
         spans = re.findall(r"`((?:python -m|jaxdist) [^`]+)`", prose)
         for line in [*blocks.splitlines(), *spans]:
             for part in re.split(r"&&| -- ", line):
-                part = re.sub(r"(^|[ /])jaxdist (?=[a-z]+ -|export \S)", r"\1jaxdist.cli.", part)
+                name = r"(^|[ /])jaxdist (?=[a-z]+ -|(?:export|sample) \S)"
+                part = re.sub(name, r"\1jaxdist.cli.", part)
                 if command := re.search(MODULE, part):
                     words = re.split(r" [#>|] ", command[1])[0].split()
                     found.setdefault(" ".join(words), path.name)
