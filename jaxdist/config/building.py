@@ -22,6 +22,7 @@ from jaxdist.config.optimizers import LOG_LINEAR, by_step
 from jaxdist.config.pace import is_bounded, pace
 from jaxdist.config.parts import Split, layered, make_attack, make_model, make_task, noisy
 from jaxdist.config.places import places
+from jaxdist.config.staging import stages_of
 from jaxdist.data import Dataset, Sampler, with_flipped_labels
 from jaxdist.models import Model
 from jaxdist.training import Loaded, Run, Start, targets
@@ -29,7 +30,7 @@ from jaxdist.training.pretrained_start import PretrainedStart
 from jaxdist.training.rates import Stretched
 from jaxdist.training.run_start import RunStart
 from jaxdist.training.way import Way
-from jaxdist.training.ways import EveryStep, Overlap, Rounds
+from jaxdist.training.ways import EveryStep, Overlap, Rounds, Staged, staged
 from jaxdist.workers import Workers
 
 
@@ -140,6 +141,7 @@ def load(
 def _paced(
     config: Config, described: Config, devices: Sequence[jax.Device] | None
 ) -> tuple[Run, Timeline | None]:
+    stages = stages_of(config)
     inner = {name: size for name, size in vars(config.mesh).items() if size > 1}
     where = places(config) if devices is None else [devices]
     workers, *others = (Workers.create(config.workers, devices=d, inner=inner) for d in where)
@@ -170,6 +172,9 @@ def _paced(
     if config.base_workers not in (0, config.workers):
         of_base = split.divide(config.shards, config.base_workers)
     per_epoch = Sampler(of_base, config.batch_size, config.seed).steps_per_epoch
+    if stages is not None:
+        examples = sum(map(len, shards))
+        per_epoch = staged.steps_per_epoch(stages, examples, config.workers * config.batch_size)
     batch_size, learning_rate = config.rescaled
     steps = config.steps or max(1, round(config.epochs * per_epoch))
     if steps > LARGEST:
@@ -183,7 +188,13 @@ def _paced(
     _check_shares(config, options)
     rate = by_step(config.schedule(learning_rate, steps))
     drop = config.drop(per_epoch, total_steps=steps, axis=workers.axis)
+    optimizer: optax.GradientTransformation
     optimizer = optax.chain(config.optimizer(1.0), rate, drop, make_attack(config, workers))
+    schedule: optax.Schedule = Stretched(functools.partial(config.schedule, learning_rate), steps)
+    way = _way(config, next(iter(others), None))
+    if stages is not None:
+        optimizer, way = stages.optimizer(optimizer), Staged(stages, steps)
+        schedule, steps = _repeated(schedule, steps), steps * stages.count
     make = lambda **options: rules.compose(optimizer, rule, workers.axis, **layered(options, model))
     run = _run(
         config,
@@ -198,11 +209,15 @@ def _paced(
         validation=split.validation,
         batch_size=batch_size,
         steps=steps,
-        schedule=Stretched(functools.partial(config.schedule, learning_rate), steps),
+        schedule=schedule,
         probe_period=row.barrier(options) if "probe_grad" in row.asks(options) else None,
-        way=_way(config, next(iter(others), None)),
+        way=way,
     )
     return pace(config, run, make)
+
+
+def _repeated(schedule: optax.Schedule, steps: int) -> optax.Schedule:
+    return lambda step: schedule(step % steps)
 
 
 def _run(

@@ -31,6 +31,7 @@ from jaxdist.losses import LOSSES
 from jaxdist.models import MODELS, Model
 from jaxdist.names import lookup, parse
 from jaxdist.rules import RULES
+from jaxdist.stages import STAGES
 from jaxdist.tasks import TASKS
 
 
@@ -69,6 +70,7 @@ SLOTS: dict[str, MutableMapping[str, Any]] = {
     "loss": LOSSES,
     "attack": ATTACKS,
     "teacher": TEACHERS,
+    "stages": STAGES,
     "rule": RULES,
     "partition": PARTITIONS,
     "algorithm": {"none": no_algorithm, **ALGORITHMS},

@@ -61,8 +61,9 @@ class Config:
     Attributes:
         workers: Number of workers, each with its own copy of the model. 0 uses as many as the
             devices can hold.
-        epochs: Length of the run, in passes of each worker over its shard of the data.
-        steps: Length of the run in steps. Overrides epochs.
+        epochs: Length of the run, in passes of each worker over its shard of the data. In a staged
+            run, the length of each stage.
+        steps: Length of the run, or of each stage, in steps. Overrides epochs.
         batch_size: Examples per worker and step.
         learning_rate: Peak learning rate of the schedule.
         seed: Seed for initial parameters, shards, batches and augmentation. With JAX's default
@@ -145,6 +146,7 @@ class Config:
     )
     attack: Component = dataclasses.field(default_factory=lambda: component("attack", "none"))
     teacher: Component = dataclasses.field(default_factory=lambda: component("teacher", "none"))
+    stages: Component = dataclasses.field(default_factory=lambda: component("stages", "none"))
     algorithm: Component = dataclasses.field(default_factory=lambda: component("algorithm", "none"))
     partition: Component = dataclasses.field(default_factory=lambda: component("partition", "iid"))
     augment: Augment = Augment()
@@ -244,6 +246,8 @@ class Config:
             del plain["lora"]
         if self.teacher.factory == "none":
             del plain["teacher"]
+        if self.stages.factory == "none":
+            del plain["stages"]
         if self.algorithm == component("algorithm", "none"):  # as before there were any
             plain = {name: value for name, value in plain.items() if name not in _OF_ALGORITHM}
         return json.loads(json.dumps(plain))  # lists for tuples, as they are read back

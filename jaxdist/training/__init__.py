@@ -7,11 +7,13 @@ from jaxdist.training.due import traffic_of
 from jaxdist.training.evaluate import make_evaluate
 from jaxdist.training.faults import LostProcessError, PreemptedError
 from jaxdist.training.frozen import frozen_weights
+from jaxdist.training.hooks import Hooks
 from jaxdist.training.loading import Loaded, load
 from jaxdist.training.loop import train
 from jaxdist.training.portable import Point, Portable
 from jaxdist.training.run import Run
 from jaxdist.training.saving import SaveError
+from jaxdist.training.stage import Examples, Stage, Stages
 from jaxdist.training.start import Start
 from jaxdist.training.state import TrainState, create
 from jaxdist.training.step import make_step
@@ -19,6 +21,8 @@ from jaxdist.training.targets import Target
 
 __all__ = [
     "DivergedError",
+    "Examples",
+    "Hooks",
     "Loaded",
     "LostProcessError",
     "Point",
@@ -26,6 +30,8 @@ __all__ = [
     "PreemptedError",
     "Run",
     "SaveError",
+    "Stage",
+    "Stages",
     "Start",
     "Target",
     "TrainState",

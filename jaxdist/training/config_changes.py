@@ -23,6 +23,9 @@ LOCATION = re.compile(r"data\.(\w+_)?(path|dir|train|test)|teacher\.path")
 OF_ELASTIC = ("workers", "base_workers", "rescale")
 """Keys that may change besides in an elastic run."""
 
+OF_STAGES = ("steps", "epochs")
+"""Keys that may not change in a staged run, because they place its boundaries."""
+
 
 def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
     """Checks that a run may go on where one of the configuration `saved` stopped.
@@ -32,7 +35,9 @@ def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
             `OF_ELASTIC`; it names the keys and both values.
     """
     old, new = run.completed(saved), run.description
-    if found := differences(old, new, (*MAY_CHANGE, *moved(old, new), *OF_ELASTIC * run.elastic)):
+    fixed = OF_STAGES if run.way.stage_steps else ()
+    free = [key for key in MAY_CHANGE if key not in fixed]
+    if found := differences(old, new, (*free, *moved(old, new), *OF_ELASTIC * run.elastic)):
         several = "workers" in old and old["workers"] != new.get("workers")
         hint = ", or base_workers for another number of workers" * (several and not run.elastic)
         raise ValueError(

@@ -200,7 +200,7 @@ class _Evaluation:
         is_the_mean = workers.num == 1 and not self.reestimates
         self.scores_workers = "workers" in run.eval_models and not is_the_mean
 
-        most, size = _largest_batch(run), max(len(self.test), len(self.validation or ()))
+        most, size = largest_batch(run), max(len(self.test), len(self.validation or ()))
         self.divided = Batches.of(workers.mesh, workers.num, size, most, self._block())
         self.shared = Batches.of(workers.mesh, 1, len(self.test), most)
 
@@ -335,7 +335,7 @@ def _first_worker(shapes: Any) -> Any:
     return jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype), shapes)
 
 
-def _largest_batch(run: Run) -> int:
+def largest_batch(run: Run) -> int:
     """The examples that a worker scores at a time: its training microbatch, more if they are small.
 
     The forward pass then needs less memory than the training step, or a few times `SMALL`.

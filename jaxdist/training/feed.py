@@ -12,7 +12,7 @@ import numpy as np
 
 from jaxdist.data import Loader, SlowSource
 from jaxdist.data.ahead import Ahead, Processes
-from jaxdist.data.loader import Block, Reader
+from jaxdist.data.loader import Block, Order, Reader
 from jaxdist.training.run import Run
 from jaxdist.training.state import TrainState
 from jaxdist.training.step import Batch, Metrics
@@ -54,6 +54,26 @@ class Settling:
         return self.advance(state, done)
 
 
+@dataclasses.dataclass(frozen=True)
+class Staging:
+    """The `Advance` of a staged run. `between()` is called between batches, and may raise.
+
+    Attributes:
+        advance: the advance itself.
+        enter: `enter(state, done, between) -> state` crosses the boundary before the next step, if
+            there is one. `advance` does that too, but cannot be interrupted meanwhile.
+        scores: `scores(state, done, between)`, what the method adds to an evaluation.
+    """
+
+    advance: Advance
+    enter: Callable[[TrainState, int, Callable[[], None]], TrainState]
+    scores: Callable[[TrainState, int, Callable[[], None]], dict[str, Any]]
+
+    def __call__(self, state: TrainState, done: int) -> Progress:
+        """Advances."""
+        return self.advance(state, done)
+
+
 class Feed:
     """The batches of a run's steps, prepared ahead.
 
@@ -65,18 +85,28 @@ class Feed:
     """
 
     def __init__(self, run: Run, look: Callable[[], None] = lambda: None):
-        self._look = look
+        self._run, self._look = run, look
         self._period = run.probe_period
+        self._waited = 0.0
+        self._start(run.sampler, None if run.probe_period is None else run.probe_sampler, run.steps)
+
+    def restart(self, order: Order, probe_order: Order, steps: int) -> None:
+        """From now on it gives the batches of these samplers, for `steps` steps counted from 0."""
+        self.__exit__()
+        self._start(order, None if self._period is None else probe_order, steps)
+
+    def _start(self, order: Order, probe_order: Order | None, steps: int) -> None:
+        run = self._run
         train, place = run.dataset.train, run.batch_sharding
-        self._load = Loader(train, run.sampler, place, in_order=True)
+        self._load = Loader(train, order, place, in_order=True)
         self._interrupt = train.interrupt if isinstance(train, SlowSource) else lambda: None
         read_probe = None
-        if run.probe_period is not None:
-            self._load_probe = Loader(train, run.probe_sampler, place)
+        if probe_order is not None:
+            self._load_probe = Loader(train, probe_order, place)
             read_probe = self._load_probe.read
         self._read: Callable[[int | np.ndarray], _Blocks]
         self._read = _Reading(self._load.read, read_probe, run.probe_period)
-        self._last, self._processes = run.steps - 1, None
+        self._last, self._processes = steps - 1, None
         if run.read_processes:
             self._processes = Processes(self._read, run.read_processes, last=self._last)
             self._read = self._processes
@@ -84,7 +114,6 @@ class Feed:
         self._depth = run.read_ahead * together
         self._ahead = Ahead(self._make, self._depth)
         self._probe: tuple[int, Batch] | None = None
-        self._waited = 0.0
 
     def __enter__(self) -> "Feed":
         return self

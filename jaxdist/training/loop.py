@@ -17,8 +17,9 @@ from jaxdist.training.divergence import DivergedError, diverged
 from jaxdist.training.due import passed, traffic_of
 from jaxdist.training.evaluate import evaluated, make_evaluate
 from jaxdist.training.faults import Interrupt, PreemptedError, StopSignal, naming_the_lost
-from jaxdist.training.feed import Advance, Feed, Settling
+from jaxdist.training.feed import Advance, Feed, Settling, Staging
 from jaxdist.training.frozen import frozen_weights
+from jaxdist.training.hooks import Hooks
 from jaxdist.training.log import RunLog
 from jaxdist.training.metrics import write_json
 from jaxdist.training.mirror import Mirror
@@ -42,6 +43,7 @@ def train(
     allow_changed_data: bool = False,
     stop_if_diverged: bool = True,
     base: str | Path | None = None,
+    hooks: Hooks | None = None,
 ) -> dict[str, Any]:
     """Trains, from the last checkpoint in the workdir if there is one.
 
@@ -57,6 +59,7 @@ def train(
         stop_if_diverged: False trains to the end although no worker is finite, and returns a
             summary of NaNs, as studies of failures need. The last finite checkpoint still stays.
         base: another copy of the frozen weights' source, for resuming a run whose own has moved.
+        hooks: functions to call after each step, evaluation and save.
 
     Returns:
         The summary: "rule", "workers", "steps", what `make_evaluate` gives at the end (as
@@ -93,6 +96,7 @@ def train(
         feed = stack.enter_context(Feed(run, interrupt.look))
         advance = make_advance(run, traffic, feed)  # and this too
         settle = advance.settle if isinstance(advance, Settling) else lambda state: state
+        staging = advance if isinstance(advance, Staging) else None
         if run.until is not None:
             targets.check(run.until, evaluated(run), argument="until")
         interrupt.look()
@@ -130,7 +134,9 @@ def train(
                 lock.check()
 
         parts = advance, settle, log, checkpoints, stop, check, sync, show
-        loop = _Loop(run, workdir, *parts, stop_if_diverged, state, start)
+        loop = _Loop(
+            run, workdir, *parts, stop_if_diverged, state, start, staging, hooks or Hooks()
+        )
         with naming_the_lost():
             result = loop.to_the_end(note)
         done = loop.done
@@ -184,6 +190,7 @@ class _Loop:
         sync: makes the logged metrics durable, which precedes each save.
         settle: completes a state before it is saved, see `Settling`.
         state: the state after `done` steps.
+        staging: the boundaries and scores of a staged run, else None.
         statistics: the BatchNorm statistics that the last evaluation re-estimated, if any.
     """
 
@@ -200,6 +207,8 @@ class _Loop:
     stop_if_diverged: bool
     state: TrainState
     done: int
+    staging: Staging | None
+    hooks: Hooks
     statistics: dict[str, Any] = dataclasses.field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -214,14 +223,20 @@ class _Loop:
         result = self._resume(note) if self.done else None
         while result is None or not self._ends(result):
             before = self.done
+            if self.staging is not None and self._ends_stage():
+                with self.log.pause():
+                    self.state = self.staging.enter(self.state, before, self._between)
             self.done, self.state, *_ = progress = self.advance(self.state, before)
             self.check()
             self.log.progress(before, progress)
+            if self.hooks.after_step is not None:
+                self.hooks.after_step(progress)
             if run.revive_every and self.done // run.revive_every > before // run.revive_every:
                 self.state = revive(self.state)
-            self._evaluates = passed(before, self.done, run.eval_every, run.steps)
+            ended = self._ends_stage()
+            self._evaluates = ended or passed(before, self.done, run.eval_every, run.steps)
             overdue = self._autosave.due(self.done)
-            if passed(before, self.done, run.checkpoint_every, run.steps):
+            if ended or passed(before, self.done, run.checkpoint_every, run.steps):
                 self._save()
             elif overdue:
                 self._save(interim=True)
@@ -250,22 +265,30 @@ class _Loop:
         until = self.run.until
         return self.done == self.run.steps or (until is not None and until.reached(result))
 
-    def _evaluate(self, *, logged: bool = True) -> dict[str, Any]:
-        def between() -> None:
-            self.check()
-            self._stop_if_asked()
+    def _ends_stage(self) -> bool:
+        length = self.run.way.stage_steps
+        return length > 0 and self.done > 0 and self.done % length == 0
 
+    def _between(self) -> None:
+        self.check()
+        self._stop_if_asked()
+
+    def _evaluate(self, *, logged: bool = True) -> dict[str, Any]:
         with self.log.pause():
             keep, frozen = self.statistics.update, frozen_weights(self.run)
             result = self._evaluation(
-                self.state, between=between, reestimated=keep, show=self.show, frozen=frozen
+                self.state, between=self._between, reestimated=keep, show=self.show, frozen=frozen
             )
+            if self.staging is not None:
+                result |= self.staging.scores(self.state, self.done, self._between)
             try:
                 if logged:
                     self.log.evaluation(self.done, result)
             except OSError:
                 self.checkpoints.wait()  # on a full disk, its error says where the run resumes
                 raise
+            if logged and self.hooks.after_evaluation is not None:
+                self.hooks.after_evaluation(self.done, self.state, result)
         self.check()
         if not self._ends(result):
             self._stop_if_asked()
@@ -290,6 +313,10 @@ class _Loop:
                 note = self.log.note(self.done) | {"evaluates": self._evaluates}
                 self.sync()
                 save(self.state, self.done, note)
+                if self.hooks.after_save is not None:
+                    self.checkpoints.wait()
+                    folder = self.workdir / record.CHECKPOINTS / str(self.done)
+                    self.hooks.after_save(self.done, folder)
             self._saved = self.done
         if finite:
             self._finite = self.done

@@ -12,6 +12,7 @@ from jax import lax
 from jaxdist import collectives, rules
 from jaxdist.checks import check_scalar
 from jaxdist.rules.base import PARTS
+from jaxdist.tasks import Task
 from jaxdist.tasks.split import bind
 from jaxdist.training.frozen import frozen_weights
 from jaxdist.training.run import Run
@@ -44,9 +45,9 @@ def make_step(run: Run, only: Sequence[str] = PARTS) -> Step:
     one = worker_step(run, only)
 
     def one_worker(shared, own, batch, probe):
-        step, key, *frozen = shared
+        step, key, *constant = shared
         me = collectives.index(run.workers.axis)
-        return step + 1, one(step, key, me, own, batch, probe, *frozen)
+        return step + 1, one(step, key, me, own, batch, probe, *constant)
 
     compiled = run.workers.spmd(one_worker, donate_argnums=1)
 
@@ -58,7 +59,8 @@ def make_step(run: Run, only: Sequence[str] = PARTS) -> Step:
                     "frozen_weights(run) its argument, and pass that to the step as `frozen`"
                 )
             frozen = frozen_weights(run)
-        count, (own, metrics) = compiled((*state.shared, frozen), state.own, batch, probe)
+        memory = (state.extra["memory"],) if run.way.stage_steps else ()
+        count, (own, metrics) = compiled((*state.shared, frozen, *memory), state.own, batch, probe)
         return state.after(count, own), metrics
 
     return step
@@ -68,18 +70,21 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
     """The step of one worker, to be compiled.
 
     Returns:
-        `step(t, key, me, own, batch, probe, frozen=None) -> (own, metrics)`: t is the shared step,
-        `key` the base key, `me` the worker's index, `own` as in `TrainState.own`, and `frozen` the
-        frozen weights if the task has a split.
+        `step(t, key, me, own, batch, probe, frozen=None, memory=None) -> (own, metrics)`: t is the
+        shared step, `key` the base key, `me` the worker's index, `own` as in `TrainState.own`,
+        `frozen` the frozen weights if the task has a split, and `memory` that of a staged run.
     """
     gradient = _gradient(run)
     probe_gradient = make_probe_gradient(run)
 
-    def step(t, key, me, own, batch, probe, frozen=None):
+    def step(t, key, me, own, batch, probe, frozen=None, memory=None):
         params, model_state, opt_state, taken = own
+        staged = None
+        if length := run.way.stage_steps:
+            staged, t = vary((t // length, memory), params), t % length
         of_step = jax.random.fold_in(key, taken)
         rng = jax.random.fold_in(of_step, me)
-        results, grads, features = gradient(params, model_state, batch, rng, of_step, t, frozen)
+        results, grads, features = gradient(*own[:2], batch, rng, of_step, t, frozen, staged)
         loss, (new_state, of_task) = results
         check_alike(grads, params, "the gradient", "the parameters")
         # With and without a probe are two programs, not the branches of one: inside a conditional
@@ -87,8 +92,9 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
         # the rule does not look at it.
         extra = {"features": features} if run.features else {}
         if run.probe_period is not None:
-            probed = probe is not None
-            extra["probe_grad"] = probe_gradient(*own[:2], probe, rng, frozen) if probed else grads
+            extra["probe_grad"] = grads
+            if probe is not None:
+                extra["probe_grad"] = probe_gradient(*own[:2], probe, rng, frozen, staged)
         # The state was initialised from these parameters, so rules need not copy them again.
         given = {"step": t, "value": loss, "grad": grads, "only": only, "keep_copies": True}
         updates, opt_state = run.tx.update(grads, opt_state, params, **given, **extra)
@@ -105,15 +111,21 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
     return step
 
 
+def _task(run: Run, frozen: Any, staged: tuple[jax.Array, Any] | None) -> Task:
+    """The task of the trained parameters; `staged` is a staged run's stage and memory."""
+    task = bind(run.task, frozen)
+    return task if staged is None else run.way.task(run, task, *staged)
+
+
 def _gradient(run: Run) -> Callable:
-    """`gradient(params, model_state, batch, rng, noise, step, frozen)`.
+    """`gradient(params, model_state, batch, rng, noise, step, frozen, staged)`.
 
     It returns (the loss, (the new model state, the task's metrics)), the gradient, and the batch's
     features if the run asks for them.
     """
 
-    def gradient(params, model_state, batch, rng, noise, step, frozen):
-        task = bind(run.task, frozen)
+    def gradient(params, model_state, batch, rng, noise, step, frozen, staged):
+        task = _task(run, frozen, staged)
         augment_key, model_key = jax.random.split(rng)
         if task.augment is not None:
             batch = task.augment(batch, augment_key)
@@ -148,8 +160,8 @@ def make_probe_gradient(run: Run) -> Callable:
     Without augmentation; the batch leaves no trace in BatchNorm.
     """
 
-    def gradient(params, model_state, batch, rng, frozen=None):
-        task = bind(run.task, frozen)
+    def gradient(params, model_state, batch, rng, frozen=None, staged=None):
+        task = _task(run, frozen, staged)
         loss = task.probe or task.loss
 
         def of_part(model_state, part, key):

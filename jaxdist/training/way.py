@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import jax
 import numpy as np
 
+from jaxdist.tasks import Task
 from jaxdist.traffic import Traffic
 
 if TYPE_CHECKING:
@@ -38,6 +39,15 @@ class Way(abc.ABC):
     def saves_anywhere(self) -> bool:
         """Whether training may continue after a save that `checkpoint_every` did not schedule."""
         return True
+
+    @property
+    def stage_steps(self) -> int:
+        """The steps of a stage, see `ways.Staged`; 0 for a run without stages."""
+        return 0
+
+    def task(self, run: "Run", task: Task, stage: jax.Array, memory: Any) -> Task:
+        """The task that a step of this stage trains; only a run with stages asks for it."""
+        return task
 
     def check(self, run: "Run") -> None:  # noqa: B027, most ways ask for nothing
         """Raises a ValueError if a run cannot advance so, whatever its rule."""

@@ -105,7 +105,7 @@ def test_large_examples_are_scored_a_microbatch_at_a_time():
     lowered = evaluate.programs(run)
     batch = lambda name: lowered[name].args_info[0][-1][1].shape
     assert (batch("evaluation"), batch("evaluation: workers")) == ((2, 2), (1, 2))
-    assert evaluate._largest_batch(tiny_run()) == evaluate.CHUNK
+    assert evaluate.largest_batch(tiny_run()) == evaluate.CHUNK
 
 
 def test_a_long_evaluation_shows_its_progress(monkeypatch, capsys):
