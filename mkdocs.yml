@@ -46,6 +46,7 @@ nav:
       - Non-IID client data: clients.md
       - Continual learning: continual.md
       - Active learning: active.md
+      - Label your own data: labelling.md
       - Distillation: distillation.md
       - Adversarial training: adversarial.md
       - Saliency and calibration: explain.md

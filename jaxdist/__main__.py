@@ -15,6 +15,7 @@ COMMANDS = {
     "report": "write an HTML page about runs",
     "export": "write a run's model to a .safetensors or .npz file",
     "sample": "continue a text with a run's or a pretrained language model",
+    "select": "choose the examples of a folder or table to label next",
     "prepare": "download and prepare a tensorflow-datasets data set",
     "tokenize": "tokenise text into shards for training a language model",
     "preflight": "estimate memory, communication and step time on accelerators",
@@ -51,7 +52,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         near = nearest(name, COMMANDS)
         hint = f"did you mean {near!r}?" if near else f"expected one of {', '.join(COMMANDS)}"
         _fail(f"unknown command {name!r}; {hint}")
-    if argv is None and name in ("train", "sweep", "sharpness", "robustness", "teacher"):
+    if argv is None and name in ("train", "sweep", "select", "sharpness", "robustness", "teacher"):
         keep_freed_memory()
     try:
         importlib.import_module(f"jaxdist.cli.{name}").main(arguments)

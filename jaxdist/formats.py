@@ -31,6 +31,7 @@ VERSIONS = {
     "continual": 3,
     "study": 3,
     "clients": 1,
+    "labelling": 1,
 }
 """For each kind of file, the version that is written, which is also the newest that can be read."""
 

@@ -35,6 +35,7 @@ from jaxdist.data.label_noise import (
     with_flipped_labels,
     with_label_noise,
 )
+from jaxdist.data.labelled import labelled_images, labelled_table
 from jaxdist.data.leaf import leaf
 from jaxdist.data.loader import Loader
 from jaxdist.data.ranking import ListSource, letor, ranking_lists
@@ -76,6 +77,8 @@ DATASETS: dict[str, Callable[..., Dataset]] = {
     "tokens": tokens,
     "tokenized": tokenized,
     "table": table,
+    "labelled_images": labelled_images,
+    "labelled_table": labelled_table,
 }
 """Data sets by name: `factory(**options) -> Dataset`."""
 
@@ -119,6 +122,8 @@ __all__ = [
     "image_dataset",
     "image_folder",
     "image_table",
+    "labelled_images",
+    "labelled_table",
     "leaf",
     "letor",
     "make_augment",

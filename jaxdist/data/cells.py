@@ -139,7 +139,7 @@ def categories(
             if value == name and _repeats_header(table, row):
                 table.refuse(name, row, "the row repeats the header; delete it")
             if value:
-                other, where, at = seen.setdefault(_likeness(value), (value, table, row))
+                other, where, at = seen.setdefault(likeness(value), (value, table, row))
                 if other != value:
                     cause = f"looks like another spelling of {other!r} ({where.place(at)})"
                     table.refuse(name, row, f"{cause}; {advice}")
@@ -178,7 +178,7 @@ def _canonical(cell: str) -> str:
     return text
 
 
-def _likeness(value: str) -> str | Decimal:
+def likeness(value: str) -> str | Decimal:
     """What two spellings of one category have in common."""
     visible = "".join(each for each in folded(value) if unicodedata.category(each) != "Cf")
     number = as_number(visible.replace("\u2212", "-"))

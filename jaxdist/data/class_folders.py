@@ -93,13 +93,33 @@ def labelled_files(
                     skipped.setdefault(cause, []).append(file)
                 elif entry.name in files:
                     files[entry.name].append(file)
+    counts = _report(folder, skipped)
+    sizes = [len(files[name]) for name in classes]
+    labels = np.repeat(np.arange(len(classes), dtype=np.int32), sizes)
+    return [file for name in classes for file in sorted(files[name])], labels, counts
+
+
+def all_files(folder: Path, endings: tuple[str, ...]) -> list[str]:
+    """The sorted paths, with "/", of the files below a folder; one warning counts the others."""
+    found: dict[str, list[str]] = {}
+    for file, cause in _walk(folder, ".", endings, False):
+        found.setdefault(cause or "", []).append(Path(file).as_posix())
+    files = sorted(found.pop("", []))
+    _report(folder, found)
+    return files
+
+
+def subfolders(folder: Path) -> list[str]:
+    """The sorted names of the folders in a folder, without hidden and tools' folders."""
+    return _classes(folder, False)
+
+
+def _report(folder: Path, skipped: Mapping[str, list[str]]) -> Counter[str]:
     counts = Counter({cause: len(each) for cause, each in skipped.items()})
     if counts:
         causes = (f"{n} {cause}, such as {min(skipped[cause])!r}" for cause, n in counts.items())
         log.warning("Skipped %d files in %s: %s", counts.total(), folder, "; ".join(causes))
-    sizes = [len(files[name]) for name in classes]
-    labels = np.repeat(np.arange(len(classes), dtype=np.int32), sizes)
-    return [file for name in classes for file in sorted(files[name])], labels, counts
+    return counts
 
 
 def _walk(

@@ -3,6 +3,7 @@
 import dataclasses
 import logging
 import os
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -103,6 +104,8 @@ class FolderSource:
         fit: makes a batch's array of a file's bytes.
         skip_broken: whether the next image of the class takes the place of one that is broken.
         legacy_listing: as of `image_folder`.
+        listed: the files' paths within `folder` and their ascending classes, in place of the
+            files in the class folders.
 
     Attributes:
         labels: the class of each image, `[N]` int32, ascending.
@@ -118,10 +121,13 @@ class FolderSource:
         *,
         skip_broken: bool = False,
         legacy_listing: bool = False,
+        listed: tuple[list[str], np.ndarray] | None = None,
     ):
         folder, endings = Path(folder), _LEGACY_ENDINGS if legacy_listing else ENDINGS
-        files, self.labels, self.skipped = labelled_files(
-            folder, classes, endings, legacy=legacy_listing
+        files, self.labels, self.skipped = (
+            labelled_files(folder, classes, endings, legacy=legacy_listing)
+            if listed is None
+            else (*listed, Counter[str]())
         )
         names = [os.fsencode(name) for name in files]
         self._names = np.array(names, np.bytes_)  # a tenth of the memory of as many strings
@@ -201,7 +207,7 @@ class FolderSource:
                 raise ValueError(f"{broken.file!r} is broken ({broken.reason}); see skip_broken")
             if not known:
                 file = self.broken[candidate].file
-                log.warning("%r is broken, the %dth so far in its folder", file, len(self.broken))
+                log.warning("%r is broken (%d so far in its folder)", file, len(self.broken))
         raise ValueError(f"all images in the class of {str(self.file(index))!r} are broken")
 
     def _and_next(self, index: int) -> Iterator[int]:

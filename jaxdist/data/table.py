@@ -152,7 +152,8 @@ def table(
         else:
             is_test = np.arange(len(kept)) >= len(first)
             if test is None:
-                is_test[kept] = _held_out(target, kept, test_fraction, seed)
+                groups = target.values[kept] if target.categories else np.zeros(kept.sum(), int)
+                is_test[kept] = held_out(groups, test_fraction, seed)
             masks = [~is_test, is_test]
         rows = [np.flatnonzero(mask & kept) for mask in masks]
         if not all(map(len, rows)):
@@ -169,7 +170,7 @@ def table(
     if not shape and len(blocks) == 1 and cells.has_pixels(first, inputs[0]):
         shape = (math.isqrt(blocks[0].values.shape[1]),) * 2
     try:
-        dataset = _dataset(blocks, target, rows, shape)
+        dataset = dataset_of(blocks, target, rows, shape)
     except ValueError as error:
         raise ValueError(f"{first.file}: {error}") from None
     if not beside:
@@ -181,9 +182,8 @@ def table(
     return dataclasses.replace(dataset, train=train, test=tested)
 
 
-def _held_out(target: "Block", kept: np.ndarray, fraction: float, seed: int) -> np.ndarray:
-    """A random `fraction` of the kept rows of each class; every class keeps a training row."""
-    groups = target.values[kept] if target.categories else np.zeros(kept.sum(), int)
+def held_out(groups: np.ndarray, fraction: float, seed: int) -> np.ndarray:
+    """A random `fraction` of the rows of each class `[N]`; every class keeps a training row."""
     rng = np.random.default_rng(np.random.SeedSequence(seed, spawn_key=_STREAM))
     order = np.lexsort((rng.permutation(len(groups)), groups))
     sizes = np.bincount(groups)
@@ -215,7 +215,7 @@ def _marked(marker: "Block", values: Sequence[str]) -> list[np.ndarray]:
     return masks
 
 
-def _dataset(
+def dataset_of(
     blocks: Sequence["Block"], target: "Block", rows: Sequence[np.ndarray], shape: tuple[int, ...]
 ) -> Dataset:
     """The data set of the training and the test rows."""

@@ -177,7 +177,7 @@ def test_skipped_ones_are_counted_and_the_next_of_their_class_stands_in(damaged,
         assert said.endswith("class0/image1.JPEG, ...")
     else:
         assert len(caplog.messages) == 3
-        assert any("the 3th so far" in said for said in caplog.messages)
+        assert any("(3 so far" in said for said in caplog.messages)
     x, y = train[np.arange(12)]
     assert y.tolist() == [0] * 5 + [1] * 7
     for broken, instead in {1: 2, 3: 4, 11: 5}.items():
