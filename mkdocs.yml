@@ -44,6 +44,7 @@ nav:
       - Flat minima: flatness.md
       - Federated learning: federated.md
       - Non-IID client data: clients.md
+      - Staged runs and hooks: stages.md
       - Continual learning: continual.md
       - Active learning: active.md
       - Label your own data: labelling.md
@@ -88,6 +89,7 @@ nav:
           - federated: reference/federated.md
           - active: reference/active.md
           - continual: reference/continual.md
+          - stages: reference/stages.md
           - recipes: reference/recipes.md
           - config: reference/config.md
           - preflight: reference/preflight.md

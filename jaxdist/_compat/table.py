@@ -56,7 +56,14 @@ CONFIGS: dict[str, Recipe] = {
 }
 """The configurations of 0.1.0 that are no recipes any more."""
 
-LATER_RECIPES = ("cifar10_pod", "finetune_lm", "gpt2_pod", "llama_pod")
+LATER_RECIPES = (
+    "active_digits",
+    "cifar10_pod",
+    "continual_digits",
+    "finetune_lm",
+    "gpt2_pod",
+    "llama_pod",
+)
 """Recipes added since 0.2.0, which must not join the sweeps of earlier command lines."""
 
 CONFIG_FOLDER = "experiments/configs"

@@ -141,6 +141,10 @@ def report(summary: Mapping[str, Any], workdir: str | Path, headline: "Headline"
         rows[""] = f"{min(workers):.4f} to {max(workers):.4f}  of each worker alone"
     if headline.validation in summary:
         rows[headline.validation.replace("_", " ")] = f"{summary[headline.validation]:.4f}"
+    if "accuracy_matrix" in summary:
+        tasks = " ".join(f"{value:.3f}" for value in summary["task_accuracies"])
+        rows["average accuracy"] = f"{summary['average_accuracy']:.4f}  over the tasks: {tasks}"
+        rows["forgetting"] = f"{summary['forgetting']:.4f}"
     rows |= {
         "test loss": f"{summary['test_loss']:.4f}",
         "consensus distance": f"{summary['consensus_distance']:.4g}",

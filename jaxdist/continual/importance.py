@@ -14,7 +14,7 @@ import optax
 from jax import lax
 
 from jaxdist.checks import check_choice, check_integer
-from jaxdist.trees import wide
+from jaxdist.trees import vary, wide
 
 Params = optax.Params
 Predict = Callable[[Params, jax.Array], jax.Array]
@@ -73,7 +73,7 @@ def fisher(
 
             zeros = jax.tree.map(jnp.zeros_like, wide(params))
             every = jnp.exp(values), jnp.eye(len(values), dtype=values.dtype)
-            return lax.scan(add, zeros, every)[0]
+            return lax.scan(add, *vary((zeros, every), values))[0]
         if labels == "sample":
             assert key is not None
             y = jax.random.categorical(jax.random.fold_in(key, number), log_p(params))
@@ -134,5 +134,5 @@ def _mean(one: Callable[..., Params], params: Params, data: Data, chunk: int | N
         return jax.tree.map(weigh, total, each), None
 
     zeros = jax.tree.map(jnp.zeros_like, wide(params))
-    total, _ = lax.scan(add, zeros, jnp.arange(0, len(x), chunk))
+    total, _ = lax.scan(add, vary(zeros, (params, x)), jnp.arange(0, len(x), chunk))
     return jax.tree.map(lambda t: t / size, total)

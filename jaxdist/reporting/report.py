@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from jaxdist import storage
-from jaxdist.reporting import comparison, page, seeds
+from jaxdist.reporting import comparison, page, seeds, stages
 from jaxdist.reporting.charts import ACROSS, NOTE, charts_of, columns_of
 from jaxdist.reporting.folders import FILE, FOLDER
 from jaxdist.reporting.page import Curve, Markup, tag
@@ -43,6 +43,7 @@ def render(
     sections = {
         "Over the seeds": _over_seeds(runs, summaries, colors, labels, headline),
         "Summary": _summary(runs, summaries, colors, headline, by),
+        "Stages": (table for run in runs for table in stages.tables(run, headline)),
         "Curves": _curves(runs, colors, labels, headline),
         "What the rule reports": (_rule(run, headline) for run in runs),
         "Timelines on the virtual clock": map(_timelines, map(storage.located, workdirs)),
@@ -181,7 +182,7 @@ def _instead(run: Run, measure: str) -> bool:
 
 def _rule(run: Run, headline: Headline) -> Markup | None:
     """Charts of the quantities that only this run's rule reports; of layers their mean."""
-    drawn = {*ACROSS, "epoch", "seconds", "nonfinite_workers"}
+    drawn = {*ACROSS, "epoch", "seconds", "nonfinite_workers", *stages.METRICS}
     drawn |= {chart.measure for chart in charts_of(headline)}
     names: dict[str, list[str]] = {}
     for name in dict.fromkeys(name for line in run.lines for name in line):

@@ -2,7 +2,9 @@
 
 from collections.abc import Callable
 
+from jaxdist.stages.continual_learning import continual
 from jaxdist.stages.generations import generations
+from jaxdist.stages.labelling import active
 from jaxdist.training import Stages
 
 
@@ -12,7 +14,9 @@ def none() -> None:
 
 STAGES: dict[str, Callable[..., Stages | None]] = {
     "none": none,
+    "continual": continual,
     "generations": generations,
+    "active": active,
 }
 
-__all__ = ["STAGES", "generations"]
+__all__ = ["STAGES", "active", "continual", "generations"]

@@ -78,7 +78,7 @@ def worker_step(run: Run, only: Sequence[str] = PARTS) -> Callable[..., tuple[An
     probe_gradient = make_probe_gradient(run)
 
     def step(t, key, me, own, batch, probe, frozen=None, memory=None):
-        params, model_state, opt_state, taken = own
+        params, _, opt_state, taken = own
         staged = None
         if length := run.way.stage_steps:
             staged, t = vary((t // length, memory), params), t % length

@@ -36,7 +36,7 @@ def l2(*, strength: float = 0.003) -> Method:
         ValueError: strength=-1.0: allowed are numbers in [0, inf]
     """
     ones = lambda learner, end: jax.tree.map(jnp.ones_like, learner.params)
-    return _anchored(ones, strength)
+    return _anchored(ones, strength)._replace(importance=None)  # it reads no examples
 
 
 def ewc(*, strength: float = 30.0, labels: Labels = "all") -> Method:
@@ -170,10 +170,12 @@ def _anchored(weight: Callable[[Learner, End], Any], strength: float, **merging:
 
     def finish(learner, end):
         old = memory_of(learner.opt_state)
-        memory = merge(old, weight(learner, end), learner.params, **merging)
+        new = weight(learner, end) if end.importance is None else end.importance
+        memory = merge(old, new, learner.params, **merging)
         return learner._replace(opt_state=with_memory(learner.opt_state, memory))
 
-    return Method(chain=lambda optimizer, stream: optax.chain(link, optimizer), finish=finish)
+    chain = lambda optimizer, stream: optax.chain(link, optimizer)
+    return Method(chain=chain, finish=finish, importance=weight)
 
 
 def _fisher(labels: Labels) -> Callable[[Learner, End], Any]:

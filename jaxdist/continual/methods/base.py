@@ -86,6 +86,7 @@ class End(NamedTuple):
             optimizer; weights are `[N, m]`, and the means, `[m, ...]`, are the sums over the steps
             of the parameters after each, times its weights.
         gradient: `gradient(params, key)`, that of the loss on a random batch.
+        importance: `Method.importance` of the whole task, if the caller has computed it already.
     """
 
     network: Network
@@ -94,6 +95,7 @@ class End(NamedTuple):
     steps_per_epoch: int
     train: Callable[[Learner, jax.Array, jax.Array], tuple[Learner, Params]]
     gradient: Callable[[Params, jax.Array], Params]
+    importance: Params | None = None
 
 
 def plain_loss(
@@ -117,6 +119,8 @@ class Method(NamedTuple):
         extra: `extra(network, params, memory, batch, key) -> dict`, arguments of `tx.update`.
         observe: `observe(network, params, memory, batch, key) -> memory`, at each step.
         finish: `finish(learner, end) -> learner`, after each task that another one follows.
+        importance: `importance(learner, end)`, the mean over `end.data` that `finish` needs, so
+            that a staged run can compute it batch by batch; None if it needs none.
     """
 
     init: Callable[[Params, Stream], Any] = lambda params, stream: ()
@@ -128,3 +132,4 @@ class Method(NamedTuple):
     extra: Callable[..., dict[str, Any]] = lambda network, params, memory, batch, key: {}
     observe: Callable[..., Any] = lambda network, params, memory, batch, key: memory
     finish: Callable[[Learner, End], Learner] = lambda learner, end: learner
+    importance: Callable[[Learner, End], Params] | None = None
