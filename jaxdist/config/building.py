@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -216,7 +216,7 @@ def _paced(
     return pace(config, run, make)
 
 
-def _repeated(schedule: optax.Schedule, steps: int) -> optax.Schedule:
+def _repeated(schedule: optax.Schedule, steps: int) -> Callable[[Any], Any]:
     return lambda step: schedule(step % steps)
 
 

@@ -19,4 +19,4 @@ STAGES: dict[str, Callable[..., Stages | None]] = {
     "active": active,
 }
 
-__all__ = ["STAGES", "active", "continual", "generations"]
+__all__ = ["STAGES", "active", "continual", "generations", "none"]

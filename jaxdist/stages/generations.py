@@ -49,7 +49,8 @@ class _Generations(Stages):
     def task(self, run: Run, task: Task, stage: jax.Array, memory: Any) -> Task:
         def loss(params: Any, state: Any, batch: Any, key: jax.Array) -> Any:
             assert task.predict is not None
-            log_probs = jax.nn.log_softmax(task.predict(*memory, batch))
+            teacher, statistics = memory
+            log_probs = jax.nn.log_softmax(task.predict(teacher, statistics, batch))
             soft = {"log_probs": log_probs, "known": jnp.full(len(log_probs), stage > 0)}
             return task.loss(params, state, (*batch, soft), key)
 
