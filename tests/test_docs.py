@@ -233,7 +233,9 @@ def test_every_block_of_python_is_run():
 OWN_TASK = text_of("docs/own_task.md").partition("```python\n")[2].partition("```")[0]
 
 
-CONFIGURED = {f"jaxdist.cli.{name}" for name in ("train", "sweep", "preflight", "clients")}
+CONFIGURED = {
+    f"jaxdist.cli.{name}" for name in ("train", "sweep", "preflight", "clients", "select")
+}
 
 
 class Read(Exception):  # noqa: N818, no error: the command line was read

@@ -109,9 +109,9 @@ def _configuration(given: argparse.Namespace, rest: Sequence[str]) -> tuple["Con
 
     from jaxdist.config import Config, component, override
 
-    if not given.data.exists():
+    if not (given.help or given.data.exists()):
         raise ValueError(f"--data {given.data} does not exist")
-    if given.data.is_dir() == (given.label is not None):
+    if not given.help and given.data.is_dir() == (given.label is not None):
         raise ValueError(
             f"--data {given.data}: a table needs --label COLUMN, and a folder of images takes none"
         )

@@ -12,9 +12,7 @@ import dataclasses
 
 from jaxdist.config import component
 from jaxdist.recipes.base import digits
-from jaxdist.recipes.settings import eight_workers
 
-rules = eight_workers()
 config = dataclasses.replace(
     digits("mgrawa", period=8),
     model=component("model", "mlp", widths=(128,)),

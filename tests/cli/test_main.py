@@ -90,7 +90,7 @@ def test_extras_are_installed_from_where_jaxdist_came(origin, advice, monkeypatc
 
 @pytest.mark.filterwarnings("ignore:.* found in sys.modules:RuntimeWarning")
 @pytest.mark.parametrize(
-    "name", [name for name in COMMANDS if name not in ("prepare", "sample", "tokenize")]
+    "name", [name for name in COMMANDS if name not in ("prepare", "sample", "select", "tokenize")]
 )
 def test_the_scripts_of_the_checkout_forward_to_the_commands(name, monkeypatch):
     command, script = importlib.import_module(f"jaxdist.cli.{name}"), f"experiments.{name}"

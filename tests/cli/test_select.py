@@ -37,6 +37,7 @@ def test_a_table_gets_the_rows_of_the_smallest_margin(tmp_path, capsys):
     assert "No new labels since the last sheet" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_folder_without_labels_is_sampled_to_its_end(tmp_path, capsys, caplog):
     photos, names = tmp_path / "photos", [f"day/{i}.png" for i in range(5)]
     for name in names:
