@@ -14,7 +14,7 @@ from jaxdist.config import component
 from jaxdist.recipes.base import digits
 
 config = dataclasses.replace(
-    digits("mgrawa", period=8),
+    digits("local_sgd", period=8),
     model=component("model", "mlp", widths=(128,)),
     stages=component("stages", "active"),
     workers=2,
