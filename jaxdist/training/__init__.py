@@ -13,7 +13,7 @@ from jaxdist.training.loop import train
 from jaxdist.training.portable import Point, Portable
 from jaxdist.training.run import Run
 from jaxdist.training.saving import SaveError
-from jaxdist.training.stage import Examples, Stage, Stages
+from jaxdist.training.stage import Examples, Stage, Stages, pool
 from jaxdist.training.start import Start
 from jaxdist.training.state import TrainState, create
 from jaxdist.training.step import make_step
@@ -42,6 +42,7 @@ __all__ = [
     "make_evaluate",
     "make_step",
     "multihost",
+    "pool",
     "traffic_of",
     "train",
 ]
