@@ -167,7 +167,8 @@ def _trained(
     if folder is None or not storage.is_file(folder / record.CONFIG):
         raise ValueError(
             f"{workdir} is neither a run nor a language model: expected a run's folder, "
-            f"hf://OWNER/NAME, or a folder with the config.json of transformers"
+            f"hf://OWNER/NAME, or a folder with the config.json of transformers. For an adapter, "
+            f"give the run that it came from"
         )
     config = read_run(folder / record.CONFIG)
     _check_decoder(workdir, config.model.factory)

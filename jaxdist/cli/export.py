@@ -64,6 +64,10 @@ def main(argv: Sequence[str] | None = None) -> None:
     args = parser.parse_args(argv)
     if args.tokenizer is not None and args.format == "jaxdist":
         parser.error("--tokenizer would change nothing: only --format hf or peft includes one")
+    if args.format == "jaxdist" and not args.out.suffix:
+        parser.error(
+            f"{args.out} is no .safetensors or .npz file: for a folder, add --format hf or peft"
+        )
     with cli.clean_errors(args.traceback):
         cli.run_imports(args.imports)
         _export(args)
@@ -115,7 +119,8 @@ def _to_folder(args: argparse.Namespace) -> tuple[Mapping[str, Any], int]:
         if hf_export.adapted_model(config, loaded)[0] is None:
             print(
                 f"warning: {args.out} names no base model, because the run did not start from a "
-                f"whole Hugging Face model; --format hf writes one that needs no base",
+                f"whole Hugging Face model. It fits only the weights that the run started from; "
+                f"--format hf writes a model that needs no base",
                 file=sys.stderr,
             )
     else:

@@ -180,6 +180,8 @@ def nearest(name: str, known: Collection[str]) -> str | None:
     for flag, part in last.items():
         if part == asked or "".join(word[:1] for word in part.split("_")) == asked:
             return flag
+    if of_group := [flag for flag in known if flag.startswith(f"{name}.")]:
+        return of_group[0]
     same_slot = [flag for flag in known if flag.rpartition(".")[0] == name.rpartition(".")[0]]
     for flags, cutoff in ((same_slot, 0.6), (known, 0.7)):
         near = difflib.get_close_matches(asked, [last[flag] for flag in flags], n=1, cutoff=cutoff)

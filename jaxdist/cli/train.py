@@ -116,6 +116,8 @@ def _train(argv: Sequence[str], given: argparse.Namespace, default: "Config") ->
     ignored.check(arguments.run, run, asked)
     run = record.continued(given.workdir, run)
     finished = record.finished(given.workdir, run) is not None
+    if run.task.split is not None and run.start is None and multihost.is_main():
+        print("warning: without --start, the frozen weights are the initialiser's", file=sys.stderr)
     shown = {"progress": arguments.progress, "profile": arguments.profile}
     resuming = {"allow_changed_data": arguments.allow_changed_data, "base": arguments.base}
     summary = train(run, given.workdir, **resuming, **shown)

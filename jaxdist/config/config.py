@@ -151,9 +151,9 @@ class Config:
     partition: Component = dataclasses.field(default_factory=lambda: component("partition", "iid"))
     augment: Augment = Augment()
     clock: Clock = dataclasses.field(default_factory=Clock)
-    mesh: Mesh = Mesh()  # noqa: RUF009 (it is frozen)
+    mesh: Mesh = Mesh()
     federated: Federated = dataclasses.field(default_factory=Federated)
-    lora: Lora = Lora()  # noqa: RUF009 (it is frozen)
+    lora: Lora = Lora()
     workers: int = 8
     epochs: float = 10.0
     steps: int | None = None

@@ -76,7 +76,7 @@ def resolve(config: Config, workdir: str | Path | None) -> tuple[Config, Kind | 
 def _needs_start(start: str | None) -> str:
     example = (
         "a model on the Hugging Face hub, such as hf://HuggingFaceTB/SmolLM2-135M, its folder, or "
-        "the folder of a run that trained a language model"
+        "the folder of a run that trained a language model (not an exported adapter)"
     )
     if start is None:
         return f"this configuration fine-tunes a pretrained language model: --start needs {example}"
@@ -126,6 +126,13 @@ def _run_origin(config: Config, start: str) -> _Origin | None:
         raise ValueError(
             f"the run {start} was saved before jaxdist 0.3.0 and has not recorded its vocabulary: "
             f"write its model with `jaxdist export RUN OUT --format hf`, and start from OUT"
+        )
+    if config.lora.rank is not None and "lora" in saved:
+        log.warning(
+            "the new adapters build on the weights of the run %s, so they will not fit the model "
+            "that it started from. To train that run's own adapters further, repeat its command "
+            "with more --steps",
+            start,
         )
     model = read_plain("model", saved["model"])
     options = model.options()

@@ -105,7 +105,12 @@ def excluded(
 
 def layer_names(paths: Collection[str]) -> str:
     """The distinct names of the layers that hold these parameters, for errors."""
-    names = list(dict.fromkeys(path.split("/")[-2:][0] for path in paths))
+
+    def layer(path: str) -> str:
+        parts = path.split("/")[:-1] or [path]
+        return "/".join(parts[-2:]) if parts[-1].isdigit() else parts[-1]
+
+    names = list(dict.fromkeys(map(layer, paths)))
     return ", ".join(names[:12]) + ", ..." * (len(names) > 12) or "none"
 
 

@@ -40,6 +40,8 @@ def check_same(saved: Mapping[str, Any], run: Run, where: str) -> None:
     if found := differences(old, new, (*free, *moved(old, new), *OF_ELASTIC * run.elastic)):
         several = "workers" in old and old["workers"] != new.get("workers")
         hint = ", or base_workers for another number of workers" * (several and not run.elastic)
+        if run.task.split is not None and old.get("start") != new.get("start"):
+            hint += ". If the frozen base has moved, keep --start as it was and add --base"
         raise ValueError(
             f"{where} is of another configuration ({'; '.join(found)}). Nothing was changed; "
             f"use another workdir, or the configuration that it was made with{hint}"

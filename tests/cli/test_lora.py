@@ -14,7 +14,7 @@ from safetensors.numpy import load_file
 import jaxdist
 from jaxdist import recipes
 from jaxdist.cli import export, train
-from jaxdist.config import build, from_plain, hf_export
+from jaxdist.config import build, from_plain, hf_export, language_models
 from jaxdist.training import hf_files, record
 from tests.cli.test_finetune import configured, home, refused  # noqa: F401
 
@@ -78,6 +78,26 @@ def test_a_run_starts_from_a_run_and_resumes_without_it(home, run, tmp_path):
     assert hf_files.kept(second) == hf_files.kept(run)
 
 
+@pytest.mark.slow
+def test_new_adapters_on_a_run_with_adapters_warn(home, run, caplog):
+    language_models.resolved(configured(home, start=str(run)))
+    assert not caplog.messages
+    language_models.resolved(configured(home, start=str(run), lora={"rank": 2}))
+    assert "they will not fit the model that it started from" in caplog.text
+
+
+def test_an_export_to_a_folder_names_the_formats(tmp_path, capsys):
+    assert "add --format hf or peft" in refused(capsys, export.main, tmp_path, tmp_path / "out")
+
+
+def test_the_help_has_no_comments_for_the_linter(capsys):
+    with pytest.raises(SystemExit):
+        train.main(["--config", "finetune_lm", "--help"])
+    shown = capsys.readouterr().out
+    assert "--lora.rank" in shown
+    assert "noqa" not in shown
+
+
 def test_a_run_without_adapters_has_no_export_for_peft(home, tmp_path):
     with pytest.raises(ValueError, match=r"trained without --lora\.rank"):
         hf_export.check(configured(home), tmp_path / "out", format="peft")
@@ -87,6 +107,7 @@ def test_a_run_without_adapters_has_no_export_for_peft(home, tmp_path):
     ("words", "message"),
     [
         ("--lora.rank 0", "lora.rank=0"),
+        ("--lora 8", r"did you mean --lora\.rank"),
         ("--lora.alpha 16", "lora.alpha would change nothing: .* --lora.rank"),
         ("--lora.no_freeze_a", "freeze_a would change nothing"),
         ("--frozen_precision bf16", "nothing is frozen"),
