@@ -60,6 +60,7 @@ def _once(make: Callable, apart: tuple[str, ...]) -> Callable:
     @functools.wraps(make)
     def shared(run: Run, *args, **options):
         fields = [field.name for field in dataclasses.fields(run) if field.name not in apart]
+        fields += ["way"] * bool(run.way.stage_steps)  # a staged way supplies the step's task
         parts = tuple(_key(getattr(run, name)) for name in fields)
         values = jax.config.values.items()  # the attributes are those of this context
         of_jax = tuple(getattr(jax.config, name, value) for name, value in sorted(values))
