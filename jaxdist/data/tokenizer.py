@@ -114,6 +114,8 @@ class Tokenizer:
             import tokenizers
         except ImportError:
             raise ValueError(f"tokenising text needs tokenizers: {install('hub')}") from None
+        if not hasattr(tokenizers.Tokenizer, "no_truncation"):
+            raise ValueError("tokenizers 1.0 and later are unsupported: pip install 'tokenizers<1'")
         self.address = str(address)
         found = _fetch(self.address, (*_FILES, "config.json"))
         self.files = {name: file for name, file in found.items() if name in _FILES}

@@ -13,14 +13,14 @@ from jaxdist.data import Sampler, UniformSampler
 @settings(max_examples=30, deadline=None)
 @given(data=st.data())
 def test_sampler_is_a_pure_function_of_seed_worker_and_step(data):
-    sizes = data.draw(st.lists(st.integers(3, 20), min_size=1, max_size=4), "sizes")
-    batch_size = data.draw(st.integers(1, 3), "batch_size")
+    sizes = data.draw(st.lists(st.integers(3, 20), min_size=1, max_size=4), label="sizes")
+    batch_size = data.draw(st.integers(1, 3), label="batch_size")
     parts = np.split(np.arange(sum(sizes)) * 10, np.cumsum(sizes)[:-1])
     asked = [*itertools.product(range(len(sizes)), range(15))]
     in_order = Sampler(parts, batch_size, seed=7)
     expected = {ask: in_order.indices(*ask) for ask in asked}
     other = Sampler(parts, batch_size, seed=7)
-    for ask in data.draw(st.permutations(asked), "order"):
+    for ask in data.draw(st.permutations(asked), label="order"):
         np.testing.assert_array_equal(other.indices(*ask), expected[ask])
     for worker, part in enumerate(parts):
         per_epoch = len(part) // batch_size

@@ -12,12 +12,14 @@ from tests.data.sources import labelled, numbered
 @settings(max_examples=60, deadline=None)
 @given(data=st.data())
 def test_shards_hold_every_example_once(data):
-    workers = data.draw(st.integers(1, 9), "workers")
-    minimum = data.draw(st.integers(1, 4), "minimum")
-    num = data.draw(st.integers(workers * minimum, 120), "num")
-    labels = np.array(data.draw(st.lists(st.integers(0, 4), min_size=num, max_size=num), "labels"))
-    alpha = data.draw(st.floats(1e-3, 1e3), "alpha")
-    seed = data.draw(st.integers(0, 2**40), "seed")
+    workers = data.draw(st.integers(1, 9), label="workers")
+    minimum = data.draw(st.integers(1, 4), label="minimum")
+    num = data.draw(st.integers(workers * minimum, 120), label="num")
+    labels = np.array(
+        data.draw(st.lists(st.integers(0, 4), min_size=num, max_size=num), label="labels")
+    )
+    alpha = data.draw(st.floats(1e-3, 1e3), label="alpha")
+    seed = data.draw(st.integers(0, 2**40), label="seed")
     source = labelled(labels)
     options = {"iid": {}, "dirichlet": {"alpha": alpha, "minimum": minimum}}
     for name, make in SHARDS.items():

@@ -98,12 +98,12 @@ def test_features(mixing):
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
 def test_every_example_is_of_one_client(data):
-    clients = data.draw(st.integers(1, 9), "clients")
-    minimum = data.draw(st.integers(1, 3), "minimum")
-    num = data.draw(st.integers(clients * 4, 120), "num")
-    labels = data.draw(st.lists(st.integers(0, 4), min_size=num, max_size=num), "labels")
-    seed = data.draw(st.integers(0, 2**31 - 1), "seed")
-    scale = data.draw(st.floats(1e-3, 1e3), "scale")
+    clients = data.draw(st.integers(1, 9), label="clients")
+    minimum = data.draw(st.integers(1, 3), label="minimum")
+    num = data.draw(st.integers(clients * 4, 120), label="num")
+    labels = data.draw(st.lists(st.integers(0, 4), min_size=num, max_size=num), label="labels")
+    seed = data.draw(st.integers(0, 2**31 - 1), label="seed")
+    scale = data.draw(st.floats(1e-3, 1e3), label="scale")
     options = {
         "iid": {},
         "shards": {"per_client": data.draw(st.integers(1, 4))},

@@ -29,7 +29,7 @@ thread.start()
 @pytest.fixture
 def unconfigured(monkeypatch):
     for name in list(os.environ):
-        if name.startswith(("MALLOC_", "GLIBC_TUNABLES")):
+        if name.startswith(("MALLOC_", "GLIBC_TUNABLES", "LD_PRELOAD")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("JAX_PLATFORMS", "cpu")
 

@@ -83,7 +83,7 @@ def test_microbatches_and_evaluation_average_over_unmasked_tokens(monkeypatch, i
     task = language_model(model, DATASET)
     run = types.SimpleNamespace(task=task, microbatches=4, features=None, gradient=None, local="")
     key = jax.random.key(0)
-    (loss, _), gradient, _ = jax.jit(_gradient(run))(HEAD, {}, (H, Y), key, key, 0, None)
+    (loss, _), gradient, _ = jax.jit(_gradient(run))(HEAD, {}, (H, Y), key, key, 0, None, None)
     close(loss, MEAN)
     close(gradient, D_HEAD)
     measured = jax.jit(task.measure)(HEAD, {}, (H, Y))

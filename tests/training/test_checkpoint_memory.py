@@ -10,6 +10,7 @@ from orbax.checkpoint._src.serialization import limits
 from jaxdist import Workers
 from jaxdist.training import checkpoint, digest, saving
 from jaxdist.training.state import TrainState
+from jaxdist.training.ways import EveryStep
 
 LEAVES, SHAPE = 6, (2, 64, 64)
 SHARD = 64 * 64 * 4
@@ -26,7 +27,12 @@ def run_and_state(devices):
         lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype, sharding=x.sharding), state
     )
     run = types.SimpleNamespace(
-        workers=workers, abstract=shapes, description={}, completed=dict, elastic=False
+        workers=workers,
+        abstract=shapes,
+        description={},
+        completed=dict,
+        elastic=False,
+        way=EveryStep(),
     )
     return run, state
 
