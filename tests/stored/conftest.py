@@ -13,7 +13,8 @@ def unpack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], P
 
     def of(release: str) -> Path:
         with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
-            archive.extractall(tmp_path, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in 3.11.4
+            archive.extractall(tmp_path)
         monkeypatch.chdir(tmp_path)
         return tmp_path
 
