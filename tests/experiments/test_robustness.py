@@ -56,7 +56,7 @@ def test_float_images_of_any_range_and_channels_keep_their_accuracy(tmp_path, mo
     vars(loaded).update(names=["mean"], finite_workers=[], point=lambda which: ({}, {}))
     config = recipes.load("digits", objective="pgd")
     loaded.task = make_task(config, model, dataset)
-    monkeypatch.setattr(robustness, "load", lambda folder: loaded)
+    monkeypatch.setattr(robustness, "load", lambda folder, base: loaded)
     settings = {"epsilon": 0.1, "norm": "linf", "steps": 2, "examples": 0}
     stale = {"step": 1, "settings": settings, "accuracies": {"mean": {"clean": 0.5}}}
     (tmp_path / robustness.FILE).write_text(json.dumps(formats.stamped("robustness", stale)))
