@@ -157,7 +157,8 @@ def _paced(
     )
     split = Split(config, dataset)
     if (algorithm := config.algorithm()) is not None:
-        of_clients = federated(config, split.divide, algorithm) | {"validation": split.validation}
+        of_clients: dict[str, Any] = federated(config, split.divide, algorithm)
+        of_clients |= {"validation": split.validation}
         dataset = seen(config, noisy(config, dataset), of_clients["way"].parts)
         model = make_model(config, dataset)
         run = _run(config, described, workers, dataset, as_read, model, **of_clients)

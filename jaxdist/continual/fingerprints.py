@@ -133,9 +133,10 @@ def _projections(x: np.ndarray) -> np.ndarray:
     rows = x.reshape(-1, x.shape[-1] if x.ndim > 1 else 1)
     rng, columns = np.random.RandomState(0), rows.shape[1]
     sums, squares = np.zeros((8, columns)), np.zeros(columns)
+    byte: Any = np.int8  # stored fingerprints depend on this type, which NumPy's stubs may omit
     for part in np.array_split(rows, min(len(rows), -(-rows.size // 2**20))):
         part = np.nan_to_num(part.astype(np.float64), nan=0, posinf=0, neginf=0)
-        sums += (2.0 * rng.randint(0, 2, (8, len(part)), np.int8) - 1) @ part
+        sums += (2.0 * rng.randint(0, 2, (8, len(part)), byte) - 1) @ part
         squares += np.square(part).sum(0)
     norms = np.sqrt(np.where(squares > 0, squares, len(rows)))
     values = np.concatenate([sums / norms, np.log(norms / np.sqrt(len(rows)))[None]])
