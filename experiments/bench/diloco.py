@@ -110,6 +110,14 @@ class OnRequest(EveryStep):
         return int(request[1])
 
 
+def train_on_request(config: Config, folder: Path) -> None:
+    """Runs one process of the trainer, which advances when its standard input asks for it."""
+    way = OnRequest(folder, os.fdopen(os.dup(1), "w"))
+    os.dup2(2, 1)  # gloo prints to the standard output, which must hold only answers
+    cli.start(1)
+    train(dataclasses.replace(build(config), way=way), folder / "run", progress=False)
+
+
 def main(argv: Sequence[str] | None = None) -> None:
     """Checks and times both sides; prints the figures."""
     parser = argparse.ArgumentParser(
@@ -129,11 +137,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         jax.config.update("jax_platforms", "cpu")
         kept = keep_freed_memory()
         if args.child:
-            way = OnRequest(args.child, os.fdopen(os.dup(1), "w"))
-            os.dup2(2, 1)  # gloo prints to the standard output, which must hold only answers
-            cli.start(1)
-            run = dataclasses.replace(build(config(args.child)), way=way)
-            train(run, args.child / "run", progress=False)
+            train_on_request(config(args.child), args.child)
             return
         force_host_devices(WORKERS)
         with tempfile.TemporaryDirectory(prefix="bench_diloco_") as name:

@@ -30,7 +30,7 @@ import jax
 import numpy as np
 
 from experiments.bench import common, processes
-from experiments.bench.diloco import ADAMW, OUTER, TOLERANCE, WORKERS, OnRequest
+from experiments.bench.diloco import ADAMW, OUTER, TOLERANCE, WORKERS, train_on_request
 from experiments.bench.models import check_same
 from jaxdist import cli, models, pretrained
 from jaxdist.cli.arguments import POSITIVE
@@ -39,7 +39,7 @@ from jaxdist.launch.allocator import keep_freed_memory
 from jaxdist.pretrained import adapter
 from jaxdist.tasks.lora import factors
 from jaxdist.traffic import hlo
-from jaxdist.training import Run, train
+from jaxdist.training import Run
 from jaxdist.training.feed import Feed
 from jaxdist.training.frozen import abstract_frozen
 from jaxdist.training.state import abstract
@@ -94,11 +94,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         jax.config.update("jax_platforms", "cpu")
         kept = keep_freed_memory()
         if args.child:
-            way = OnRequest(args.child, os.fdopen(os.dup(1), "w"))
-            os.dup2(2, 1)  # gloo prints to the standard output, which must hold only answers
-            cli.start(1)
-            run = dataclasses.replace(build(config(args.child)), way=way)
-            train(run, args.child / "run", progress=False)
+            train_on_request(config(args.child), args.child)
             return
         if importlib.util.find_spec("peft") is None:
             raise ValueError("peft is not installed: pip install torch transformers peft")
